@@ -42,7 +42,6 @@ mod shared;
 mod virtual_ips;
 
 pub(super) use eds::{EdsCluster, add_endpoints};
-pub(super) use of_service::has_affinity;
 pub use ports::CalledPort;
 pub(super) use ports::Ports;
 pub(super) use shared::MeshCache;
@@ -192,7 +191,7 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
     };
     policy::outbound(matched, kri, &mut handler);
     if let Handler::Tcp(tcp) = &mut handler {
-        tcp.hashes_source = has_affinity(backend);
+        tcp.hashes_source = policy::load_balancing::has_affinity(backend);
         if backend.destination.is_joined() {
             policy::failover::connect(tcp);
         }

@@ -10,7 +10,7 @@ use ursa_policy::{
 };
 
 use super::{
-    Builder, names, outbound,
+    Builder, names,
     plan::{
         RouteConfig, Target,
         balancer::{HashPolicy, Hashed},
@@ -77,7 +77,7 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
         };
         if let Some(to) = to {
             policy::route(builder.matched, to, route.policy.as_ref(), &mut forward);
-            if forward.hash.is_empty() && outbound::has_affinity(to) {
+            if forward.hash.is_empty() && policy::load_balancing::has_affinity(to) {
                 forward.hash.push(HashPolicy {
                     of: Hashed::SourceIp,
                     terminal: false,

@@ -3,6 +3,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use serde::Serialize;
 use tracing::warn;
 use ursa_model::{
@@ -84,6 +86,28 @@ pub(super) fn labels_of(
     );
     let listeners = (kind == Kind::Dataplane).then_some((false, false));
     computed(Site::Zone(&place.zone), kind, mesh, name, given, listeners)
+}
+
+/// Returns the labels of a Pod's Dataplane. `nodes` has the topology labels of each node.
+pub(super) fn labels_of_pod(pod: &Pod, mesh: &str, nodes: &BTreeMap<String, Labels>, place: &Installation) -> Labels {
+    let spec = pod.spec.as_ref();
+    let account = spec.and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
+    let more = [(labels::WORKLOAD, account), (labels::K8S_SERVICE_ACCOUNT, account)];
+    let mut own = pod.labels().clone();
+    own.extend(
+        spec.and_then(|spec| nodes.get(spec.node_name.as_ref()?))
+            .cloned()
+            .unwrap_or_default(),
+    );
+    labels_of(
+        Kind::Dataplane,
+        mesh,
+        &pod.name_any(),
+        &pod.namespace().unwrap_or_default(),
+        &own,
+        &more,
+        place,
+    )
 }
 
 /// Whether this zone generated the resource from a Pod or Service.

@@ -51,6 +51,7 @@ mod mirror;
 mod multi_cluster;
 mod objects;
 mod patches;
+mod pod_state;
 mod pods;
 mod progress;
 mod protocols;

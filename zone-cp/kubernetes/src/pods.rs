@@ -20,22 +20,19 @@ use ursa_model::{
 };
 use ursa_state::{Op, Put, View, events::Reason};
 
-use self::{
-    objects::{Cluster, of_namespace},
-    state::{address, has_sidecar, is_in_mesh, is_ready},
-};
+use self::objects::{Cluster, of_namespace};
 use super::{
     export::{self, Export},
-    generated::{self, Invalid, Translation, is_ours, labels_of},
+    generated::{self, Invalid, Translation, is_ours, labels_of, labels_of_pod},
     inject::{self, MESH, mesh_of},
     objects::Installation,
+    pod_state::{address, has_sidecar, is_in_mesh, is_ready},
     protocols, reachable,
     services::{self, Namespace, differences::Difference, is_of_mesh, listed::Listed, ports, selects},
 };
 
-pub(super) mod dataplane;
+mod dataplane;
 mod objects;
-pub(super) mod state;
 mod task;
 
 pub(super) use task::start;
@@ -117,7 +114,7 @@ impl Cluster {
         };
         let (mut wanted, mut invalid) = (Vec::new(), Vec::new());
         for (pod, inbounds) in &context.members {
-            match dataplane::of_pod(pod, inbounds, dataplane::labels_of_pod(pod, mesh_of(pod), &self.nodes, place), view) {
+            match dataplane::of_pod(pod, inbounds, labels_of_pod(pod, mesh_of(pod), &self.nodes, place), view) {
                 Some(Ok(put)) => {
                     changes.wrong.extend(self.problem(pod).map(|problem| (put.key.clone(), problem)));
                     wanted.push(put);

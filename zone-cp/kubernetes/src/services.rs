@@ -17,6 +17,7 @@ use k8s_openapi::{
 use kube::ResourceExt;
 use ursa_model::{
     Kind, Labels, ResourceKey,
+    kind::dataplane::Inbound,
     kind::mesh_service::{LabelSelector, MeshService, MeshServiceStatus, PROTOCOLS, Port, Selector, TargetPort, Vip, WithoutSidecar},
     labels::{self, WHOLE_HEADLESS},
     service_labels::{self, CALLS_NOT_READY, MULTI_ZONE, MULTI_ZONE_NAMESPACE, SESSION_AFFINITY, TRAFFIC_DISTRIBUTION},
@@ -29,7 +30,7 @@ use super::{
     generated::{self, Translation, labels_of},
     inject::{MESH, is_gateway, mesh_of},
     objects::Installation,
-    pods::{dataplane::Inbounds, state::is_ready},
+    pod_state::is_ready,
 };
 
 pub(super) mod differences;
@@ -47,6 +48,9 @@ const IGNORE: &str = "kuma.io/ignore";
 pub(super) const NAME: &str = "k8s.kuma.io/service-name";
 /// Pod labels that identify the release (version) of an application. Argo Rollouts sets `rollouts-pod-template-hash`.
 const RELEASE: [&str; 3] = ["rollouts-pod-template-hash", "version", "app.kubernetes.io/version"];
+
+/// The inbounds of one Pod, by port.
+pub(super) type Inbounds = BTreeMap<u16, Inbound>;
 
 /// Whether the Service has a selector, and may be in the mesh.
 pub(super) fn is_of_mesh(service: &Service) -> bool {

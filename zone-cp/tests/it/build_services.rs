@@ -61,6 +61,8 @@ fn only_an_endpoint_without_a_sidecar_is_called_in_plain_text() {
         (&before.transport_socket, 1)
     );
     // An ingress passes the caller's TLS through, which only a sidecar understands.
+    let listeners = json!([{"type": "ZoneIngress", "port": 10001}]);
+    zone.put_dataplane("ingress-1", "ingress", json!({"address": "10.0.0.20", "listeners": listeners}));
     let of_ingress = hosts(&mut zone, "ingress-1", |_| true);
     assert!(
         of_ingress.contains(&expected[0]) && of_ingress.iter().all(|(_, plain)| !plain),

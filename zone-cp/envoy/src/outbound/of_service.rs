@@ -1,16 +1,13 @@
 //! Makes an outbound follow its Kubernetes Service: session affinity, and endpoints without a sidecar.
 
-use ursa_model::{kind::mesh_service::WithoutSidecar, service_labels::SESSION_AFFINITY};
+use ursa_model::kind::mesh_service::WithoutSidecar;
 use ursa_policy::Backend;
 use ursa_zone_world::services::is_local;
 
-use crate::plan::{Cluster, balancer::Balancer, cluster::HttpVersion};
-
-/// Whether all calls of one client go to one endpoint. Source:
-/// <https://kubernetes.io/docs/reference/networking/virtual-ips/#session-affinity>.
-pub(crate) fn has_affinity(to: &Backend<'_>) -> bool {
-    to.destination.service_labels().contains_key(SESSION_AFFINITY)
-}
+use crate::{
+    plan::{Cluster, balancer::Balancer, cluster::HttpVersion},
+    policy::load_balancing::has_affinity,
+};
 
 /// Changes the cluster of a destination's port. Call it after the policies and the other defaults are applied.
 pub(super) fn adapt(to: &Backend<'_>, cluster: &mut Cluster) {

@@ -5,6 +5,7 @@
 use ursa_model::{
     Kind, Kri,
     kind::mesh_load_balancing_strategy::{Conf, HashFunction, HashPolicy as ModelHash, HashPolicyType, LoadBalancer, LoadBalancerType},
+    service_labels::SESSION_AFFINITY,
 };
 use ursa_policy::{Backend, ResourceRule, ResourceRules};
 
@@ -51,6 +52,12 @@ impl Effect for LoadBalancing {
             self.route(rules, to, None, forward);
         }
     }
+}
+
+/// Whether all calls of one client go to one endpoint. Source:
+/// <https://kubernetes.io/docs/reference/networking/virtual-ips/#session-affinity>.
+pub(crate) fn has_affinity(to: &Backend<'_>) -> bool {
+    to.destination.service_labels().contains_key(SESSION_AFFINITY)
 }
 
 fn conf(rule: Option<&ResourceRule>) -> Option<Conf> {

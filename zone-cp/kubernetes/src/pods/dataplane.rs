@@ -1,35 +1,28 @@
 //! Translates a Pod into a Dataplane. This module does no I/O. Source: Kuma,
 //! `pkg/plugins/runtime/k8s/controllers/{pod_converter,inbound_converter}.go`.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
 use ursa_model::{
     Kind, Labels, ResourceKey,
     kind::dataplane::{Dataplane, Gateway, Inbound, InboundState, NO_SERVICE_PORT, Networking, TransparentProxying},
-    labels,
     service_labels::NOT_READY,
 };
 use ursa_state::View;
 use ursa_zone_world::phase::{self, Phase};
 
-use super::state::{address, is_ready};
 use crate::{
-    generated::{self, Translation, labels_of},
+    generated::{self, Translation},
     inject::{self, is_gateway, mesh_of},
-    objects::Installation,
+    pod_state::{address, is_ready},
     protocols::PodProtocols,
     reachable,
-    services::{TCP, is_endpoint, may_switch_to, ports, selects, target},
+    services::{Inbounds, TCP, is_endpoint, may_switch_to, ports, selects, target},
 };
 
 /// Ports of the sidecar, to which the Pod's connections are redirected.
 const INBOUND: u32 = 15006;
 const OUTBOUND: u32 = 15001;
-
-/// The inbounds of one Pod, by port.
-pub(crate) type Inbounds = BTreeMap<u16, Inbound>;
 
 fn state(is_ready: bool) -> InboundState {
     if is_ready { InboundState::Ready } else { InboundState::NotReady }
@@ -54,28 +47,6 @@ pub(super) fn inbounds(pod: &Pod, services: &[&Service], protocols: &PodProtocol
         }
     }
     inbounds
-}
-
-/// Returns the labels of a Pod's Dataplane. `nodes` has the topology labels of each node.
-pub(crate) fn labels_of_pod(pod: &Pod, mesh: &str, nodes: &BTreeMap<String, Labels>, place: &Installation) -> Labels {
-    let spec = pod.spec.as_ref();
-    let account = spec.and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
-    let more = [(labels::WORKLOAD, account), (labels::K8S_SERVICE_ACCOUNT, account)];
-    let mut own = pod.labels().clone();
-    own.extend(
-        spec.and_then(|spec| nodes.get(spec.node_name.as_ref()?))
-            .cloned()
-            .unwrap_or_default(),
-    );
-    labels_of(
-        Kind::Dataplane,
-        mesh,
-        &pod.name_any(),
-        &pod.namespace().unwrap_or_default(),
-        &own,
-        &more,
-        place,
-    )
 }
 
 /// Builds a Pod's Dataplane, or says why it cannot have one. Returns `None` if the Pod still lacks data, such as its IP address.

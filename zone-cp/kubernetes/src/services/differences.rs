@@ -6,7 +6,7 @@ use std::{borrow::Cow, net::Ipv6Addr};
 use k8s_openapi::api::core::v1::{Pod, Service};
 
 use super::{IGNORE, cluster_ips, is_headless, is_node_local, plain::MAX_CALLED};
-use crate::pods::state::address;
+use crate::pod_state::address;
 
 /// One difference, with what to do about it. No text has a count of Pods, so that a rollout gives one event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -10,7 +10,7 @@ use ursa_model::{
 use ursa_zone_world::directory::HEADLESS;
 
 use super::{ServiceParts, copied_labels, declared, mesh_port, ports, selects, target};
-use crate::{export, inject::mesh_of, pods::state::address};
+use crate::{export, inject::mesh_of, pod_state::address};
 
 /// Labels of a MeshService that name its Pod. The mesh's host names are built from them.
 pub(super) const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";

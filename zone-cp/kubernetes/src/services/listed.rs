@@ -18,7 +18,7 @@ use ursa_model::{hash::hashed, service_labels::ENDPOINT_OF};
 use super::{differences::Difference, has_selector, is_tcp, ports, stays_outside};
 use crate::{
     inject::is_gateway,
-    pods::state::{address, is_in_mesh},
+    pod_state::{address, is_in_mesh},
 };
 
 /// The label of an EndpointSlice that names its Service.

@@ -26,19 +26,13 @@ use ursa_policy::{Destinations, Parsed, Policies, identity, match_proxy};
 use ursa_state::View;
 
 use super::{
-    Namespace,
+    Inbounds, Namespace,
     differences::Difference,
     is_endpoint, is_headless,
     listed::{Listed, PortMap},
     ports, target,
 };
-use crate::{
-    inject::mesh_of,
-    pods::{
-        dataplane::{Inbounds, labels_of_pod},
-        state::address,
-    },
-};
+use crate::{generated::labels_of_pod, inject::mesh_of, pod_state::address};
 
 /// Maximum number of endpoints without a sidecar that one Service calls. They are in the MeshService's status, which etcd must take.
 pub(super) const MAX_CALLED: usize = 2000;
@@ -143,7 +137,9 @@ impl Namespace<'_> {
             Some((address(pod)?.parse::<IpAddr>().ok()?, *pod, Vec::from_iter(targets)))
         });
         let mut found = WithoutSidecar::default();
-        for (ip, pod, targets) in of_slices.chain(of_pods) {
+        let mut endpoints = of_slices.chain(of_pods).peekable();
+        let has_endpoints = endpoints.peek().is_some();
+        for (ip, pod, targets) in endpoints {
             let inbounds = targets.iter().map(|(_, number, name)| Inbound {
                 port: (*number).into(),
                 name: name.clone(),
@@ -161,7 +157,7 @@ impl Namespace<'_> {
                 .extend((!ports.is_empty()).then_some(PlainEndpoint { ip, ports, labels }));
         }
         let all = [
-            (is_headless(service) && !found.is_empty(), Difference::PlainAtAddress),
+            (is_headless(service) && has_endpoints, Difference::PlainAtAddress),
             (!is_headless(service) && found.refused > 0, Difference::Refused),
             (!is_headless(service) && !found.called.is_empty(), Difference::Plain),
             (found.called.len() > MAX_CALLED, Difference::TooMany),
