@@ -74,7 +74,7 @@ async fn a_policy_too_large_for_the_cluster_has_an_event_and_blocks_no_other() {
         all.iter().any(tells)
     })
     .await;
-    // The tests that restart the zone would pay for it again. The mesh is at rest with it, too.
+    // Make the assertions at the end while the policy exists. Then delete it, because it would slow down each restart of the zone.
     drop(mesh.namespace("big").await);
     global.delete(&path).await;
 }

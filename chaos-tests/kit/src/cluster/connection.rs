@@ -34,13 +34,14 @@ pub struct Cluster {
     pub ending: Ending,
     /// Whether a namespace has made those assertions, while it still had its Pods.
     has_asserted: Cell<bool>,
-    _lock: File,
+    lock: File,
+    is_shared: bool,
 }
 
 impl Cluster {
     /// Connects for a test that runs beside others. It must change only its own meshes and namespaces.
     pub async fn shared() -> Self {
-        let cluster = Self::connect(File::lock_shared).await;
+        let cluster = Self::connect(true).await;
         cluster.zone_serves().await;
         cluster
     }
@@ -48,19 +49,19 @@ impl Cluster {
     /// Connects for a test that disturbs the control plane or the cluster. No other test runs meanwhile, in any process of this machine.
     /// The test must leave a working installation.
     pub async fn exclusive() -> Self {
-        let cluster = Self::connect(File::lock).await;
+        let cluster = Self::connect(false).await;
         cluster.zone_serves().await;
         cluster
     }
 
     /// Connects like [`Self::exclusive`] to a cluster that may lack Ursa, and makes no assertions at the end.
     pub async fn bare() -> Self {
-        let cluster = Self::connect(File::lock).await;
+        let cluster = Self::connect(false).await;
         cluster.ending.not_at_rest("Ursa may not be installed");
         cluster
     }
 
-    async fn connect(lock: fn(&File) -> std::io::Result<()>) -> Self {
+    async fn connect(is_shared: bool) -> Self {
         // Without this variable, kube would take the user's default cluster.
         assert!(
             std::env::var_os("KUBECONFIG").is_some(),
@@ -70,10 +71,12 @@ impl Cluster {
         let server = config.cluster_url.authority().expect("the API server has an address");
         let path = std::env::temp_dir().join(format!("ursa-cluster-{server}.lock"));
         let file = File::open(&path).or_else(|_| File::create(&path));
+        let lock = if is_shared { File::lock_shared } else { File::lock };
         let file = file.and_then(|file| lock(&file).map(|()| file));
         let global_namespace = setting("NAMESPACE", "ursa-check");
         Self {
-            _lock: file.unwrap_or_else(|error| panic!("cannot lock {}: {error}", path.display())),
+            is_shared,
+            lock: file.unwrap_or_else(|error| panic!("cannot lock {}: {error}", path.display())),
             client: Client::try_from(config).expect("the kubeconfig is usable"),
             zone_namespace: format!("{global_namespace}-zone"),
             global_namespace,
@@ -113,10 +116,21 @@ impl Cluster {
     pub(super) fn assert_at_rest(&self, more: impl AsyncFnOnce(Client) -> Result<(), Failure> + Send) {
         self.has_asserted.set(true);
         let (global, zone) = (&self.global_namespace, &self.zone_namespace);
+        let (lock, is_shared) = (&self.lock, self.is_shared);
         let check = async move || {
             let client = Client::try_from(config().await?)?;
             let (global, zone) = (find_global(&client, global).await?, find_zone(&client, zone).await?);
-            at_rest::check_for(QUIET, &[&global, &zone], &[]).await.map_err(Failure)?;
+            let is_at_rest = async || at_rest::check_for(QUIET, &[&global, &zone], &[]).await;
+            match is_at_rest().await {
+                // Other tests may keep the control planes busy, so only a check without them can fail this test.
+                Err(state) if is_shared => {
+                    eprintln!("{state}; checking again when the other tests have ended");
+                    lock.unlock()?;
+                    lock.lock()?;
+                    is_at_rest().await.map_err(Failure)?;
+                }
+                result => result.map_err(Failure)?,
+            }
             more(client).await
         };
         self.ending
