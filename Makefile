@@ -22,7 +22,7 @@ envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
 
 # The tests of chaos-tests/cluster as a program, cluster-tests, because they run on a node, and while another cargo holds the target folder.
-cluster_tests = built=$$($(CARGO) test --locked --no-run --test cluster --message-format json-render-diagnostics | \
+cluster_tests = built=$$($(CARGO) build --locked --test cluster --message-format json-render-diagnostics | \
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'); cp --remove-destination "$$built" $(TARGET)/debug/cluster-tests
 
 .PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
