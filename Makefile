@@ -121,13 +121,13 @@ nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzin
 	@$(MAKE) --no-print-directory renewals
 	@$(MAKE) --no-print-directory test-install
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
-	@$(MAKE) --no-print-directory test-kubernetes CHECKS=nodes
 	@KUBERNETES=1.30 DUAL_STACK=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=services::
 	@$(MAKE) --no-print-directory test-edge
 	@$(MAKE) --no-print-directory test-apps
 	@$(MAKE) --no-print-directory test-gateway-api
 	@$(MAKE) --no-print-directory test-gateway-api MESH=1
 	@$(MAKE) --no-print-directory demo-kubernetes CHECK=1
+	@$(MAKE) --no-print-directory test-kubernetes CHECKS=nodes
 
 # PARSER=name for one, with INPUT=file for a single input. Without -p: of a single package, cargo would build half of the workspace again.
 fuzz: basics ## fault: fuzz the parsers for a minute; failing inputs are in target/fuzz | DURATION=1h SEED=1 PARSER=name INPUT=file

@@ -1,0 +1,2 @@
+//! Tests that take minutes, or need a special cluster. `make nightly` runs them.
+mod two_nodes;
