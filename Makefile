@@ -121,6 +121,7 @@ nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzin
 	@$(MAKE) --no-print-directory renewals
 	@$(MAKE) --no-print-directory test-install
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
+	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=injection::nightly
 	@KUBERNETES=1.30 DUAL_STACK=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=services::
 	@$(MAKE) --no-print-directory test-edge
 	@$(MAKE) --no-print-directory test-apps
