@@ -25,7 +25,8 @@ spec:
           image: $SHELL_IMAGE
           command: [sh, -c, "echo hello > /tmp/index.html; exec busybox httpd -f -p 8080 -h /tmp"]
           ports: [{ name: http, containerPort: 8080 }]
-          readinessProbe: { httpGet: { path: /, port: http }, periodSeconds: 1 }
+          # On a busy machine, slow answers must not make the only Pod unready.
+          readinessProbe: { httpGet: { path: /, port: http }, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 10 }
 "#;
 
 /// The Pod `client`, which does nothing by itself.
