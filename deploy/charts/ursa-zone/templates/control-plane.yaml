@@ -49,7 +49,7 @@ spec:
     spec:
       serviceAccountName: {{ include "name" . }}
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 35
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -99,6 +99,8 @@ spec:
             - { name: proxies, containerPort: 5678 }
             - { name: api, containerPort: 5682 }
             - { name: webhooks, containerPort: 5443 }
+          # A drain evicts this Pod together with others. It must first tell their callers, because the next Pod needs longer to take over than they need to stop.
+          lifecycle: { preStop: { sleep: { seconds: 5 } } }
           readinessProbe: { httpGet: { path: /ready, port: diagnostics }, periodSeconds: 1, timeoutSeconds: 2, failureThreshold: 2 }
           livenessProbe: { httpGet: { path: /healthy, port: diagnostics }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
           resources: {{- toYaml .Values.controlPlane.resources | nindent 12 }}
