@@ -114,7 +114,7 @@ fn build_one(builder: &mut Builder<'_>, outbound: &Outbound) {
 
 /// Builds the listener for one port of a destination, and the clusters of its routes.
 pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket: Socket, source: Source) {
-    // Several headless Services may list one port of a Pod. The first one serves it.
+    // A proxy's list may name several headless Services for one port of a Pod. The first one serves it.
     let is_of_pod = matches!(socket.ip, IpAddr::V4(ip) if builder.mesh.directory.is_of_pod(ip));
     if is_of_pod && builder.used.get(&socket.port).is_some_and(|ips| ips.contains(&socket.ip)) {
         return;

@@ -83,7 +83,7 @@ impl Cluster {
 
         let all_pods = || of_namespace(&self.pods, namespace);
         let mut pods = Vec::from_iter(all_pods().filter(|pod| is_in_mesh(pod)).map(Cow::Borrowed));
-        let mut services = Vec::new();
+        let (mut services, mut outside) = (Vec::new(), Vec::new());
         for original in of_namespace(&self.services, namespace) {
             let service = self.with_export(original);
             let mesh = meshes.get(original.name_any().as_str()).copied();
@@ -93,8 +93,7 @@ impl Cluster {
             } else if let Some(adopted) = listed.adopt(&service, &mut pods, mesh.is_some()) {
                 services.push((Cow::Owned(adopted), mesh, listed));
             } else {
-                listed.differences.extend(Difference::outside_of_mesh(original, &pods));
-                changes.note_differences(original, None, &listed.differences);
+                outside.push((original, listed.differences));
             }
         }
 
@@ -112,6 +111,10 @@ impl Cluster {
             place,
             strictness: Default::default(),
         };
+        for (service, mut differences) in outside {
+            differences.extend(Difference::outside_of_mesh(service, &pods).or_else(|| context.ignored(service)));
+            changes.note_differences(service, None, &differences);
+        }
         let (mut wanted, mut invalid) = (Vec::new(), Vec::new());
         for (pod, inbounds) in &context.members {
             match dataplane::of_pod(pod, inbounds, labels_of_pod(pod, mesh_of(pod), &self.nodes, place), view) {

@@ -243,6 +243,18 @@ pub(super) struct Namespace<'a> {
 }
 
 impl Namespace<'_> {
+    /// Returns the difference of a Service that its annotation keeps out of the mesh, if it leads to a Pod that refuses plain text.
+    pub(super) fn ignored(&self, service: &Service) -> Option<Difference> {
+        let is_ignored = has_selector(service) && service.annotations().contains_key(IGNORE);
+        let mut behind = self
+            .members
+            .iter()
+            .filter(|(pod, _)| is_ignored && selects(service, pod) && !is_gateway(pod));
+        behind
+            .any(|(pod, inbounds)| self.is_strict(pod, inbounds))
+            .then_some(Difference::Ignored)
+    }
+
     /// Builds the MeshServices of a Service. The MeshService is created when the Service first selects a Pod with a sidecar, and it stays when
     /// the Pods are gone. A multi-zone Service gets its MeshService even without a Pod. If the Pods are in several meshes, the oldest Pod
     /// decides the mesh. `known` is the mesh of the stored MeshService.

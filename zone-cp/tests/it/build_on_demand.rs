@@ -149,6 +149,11 @@ fn the_address_of_a_pod_serves_all_its_headless_services() {
         services(&snapshot)
     };
     assert_eq!(called(&mut zone), ["a", "b"]);
+    // The clock of this zone counts one millisecond for each write.
+    (0..1000).for_each(|_| put_service_at(&mut zone, "c", ("10.244.1.5", 80), true));
+    put_service_at(&mut zone, "a-newer", ("10.244.1.5", 9090), true);
+    assert_eq!(called(&mut zone), ["a", "b"], "a new Service must not replace a listener");
+    zone.delete(Kind::MeshService, "a-newer");
     zone.delete(Kind::MeshService, "a");
     assert_eq!(called(&mut zone), ["b", "c"]);
     put_service_at(&mut zone, "b", ("10.244.1.6", 9090), true);

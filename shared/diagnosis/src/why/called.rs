@@ -11,7 +11,7 @@ use ursa_model::{
     },
     labels::Labels,
     proxy_faults::PortFault,
-    service_labels::withholds,
+    service_labels::{ENDPOINT_OF, withholds},
 };
 use ursa_policy::{Backend, Parsed};
 
@@ -142,8 +142,10 @@ fn without_sidecar(target: &Target<'_>, service: &Parsed<MeshService>, port: &Po
     }
     let refused = Some(endpoints.refused).filter(|refused| *refused > 0)?;
     let message = format!("Endpoints without a sidecar: {refused} of {title} get no calls, because mutual TLS is strict");
-    let advice = "Give them a sidecar, or select them by a MeshTLS with `mode: Permissive`. To take the Service out of the mesh, give it \
-        the annotation `kuma.io/ignore: \"true\"`";
+    let mut advice = "Give them a sidecar, or select them by a MeshTLS with `mode: Permissive`".to_owned();
+    if target.proxies.is_empty() {
+        advice += ". To take the Service out of the mesh, give it the annotation `kuma.io/ignore: \"true\"`";
+    }
     let finding = if are_all { Finding::failed } else { Finding::warning };
     Some(finding(Step::Proxies, message, advice))
 }
@@ -160,6 +162,7 @@ fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &Port) -> (Vec<Ser
         let wanted = wanted.collect::<Vec<_>>().join(",");
         let advice = match wanted.as_str() {
             "" => "Correct `selector` of the service: it selects nothing".to_owned(),
+            wanted if wanted.contains(ENDPOINT_OF) => "Its Service has no selector: list a ready Pod in its EndpointSlice".to_owned(),
             wanted => format!("Start one whose Dataplane has {wanted}; `ursactl events --warnings` says if one was refused"),
         };
         return (

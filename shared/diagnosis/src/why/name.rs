@@ -8,7 +8,7 @@ use ursa_model::{
         ALL,
         dataplane::Dataplane,
         hostname_generator::{self, HostnameGenerator},
-        mesh_service::Port,
+        mesh_service::{MeshServiceStatus, Port},
     },
     labels,
     read::nearest,
@@ -82,12 +82,13 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
         );
     }
     let written = ParsedName::parse(text);
-    if let Ok(address) = written.host.replace("localhost", "127.0.0.1").parse::<IpAddr>() {
+    let in_cluster = in_cluster(state, caller, &written);
+    if let (None, Ok(address)) = (in_cluster, written.host.replace("localhost", "127.0.0.1").parse::<IpAddr>()) {
         return by_address(state, caller, address, written.port.as_deref());
     }
     let by_hostname = by_hostname(state, caller, &written.host);
     let is_hostname = by_hostname.is_some();
-    let Some(destination) = by_hostname.or_else(|| by_name(state, caller, &written)) else {
+    let Some(destination) = by_hostname.or_else(|| by_name(state, caller, &written)).or(in_cluster) else {
         return (None, missing(state, caller, &written));
     };
     // A Pod resolves the short names of its own cluster only.
@@ -127,6 +128,31 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
 
 fn is_pod(proxy: &Parsed<Dataplane>) -> bool {
     proxy.resource.label(labels::K8S_NAMESPACE).is_some()
+}
+
+/// Finds the service of the calling Pod's cluster that has this address, or that is the Pod with this name behind a headless Service. Source:
+/// <https://kubernetes.io/docs/concepts/services-networking/dns-pod-service/#pod-hostname-and-subdomain-field>.
+fn in_cluster<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedName) -> Option<&'a Destination> {
+    let own = caller.resource.label(labels::K8S_NAMESPACE).filter(|_| written.kind.is_none())?;
+    let host = written.host.trim_end_matches(".cluster.local").trim_end_matches(".svc");
+    let is_named = |service: &Resource| {
+        let (pod, namespace) = (
+            ursa_rollout::service_name(service),
+            service.label(labels::K8S_NAMESPACE).unwrap_or_default(),
+        );
+        let has_address = |status: MeshServiceStatus| status.vips.iter().any(|vip| vip.ip == host);
+        host == format!("{pod}.{namespace}") || host == pod && namespace == own || service.status().is_ok_and(has_address)
+    };
+    let is_local = |destination: &&Destination| state.zone(destination.resource()) == state.zone(&caller.resource);
+    let found = state
+        .picture
+        .destinations
+        .iter()
+        .filter(is_local)
+        .filter(|destination| is_named(destination.resource()));
+    // A Pod's address has a service for each of its headless Services.
+    let has_port = |destination: &Destination| destination.ports().iter().any(|port| Some(port.port.to_string()) == written.port);
+    found.min_by_key(|destination| (!has_port(destination), destination.resource().created))
 }
 
 fn numbers(destination: &Destination) -> String {
@@ -309,7 +335,7 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedNa
         let message = format!("{host:?} is no service of the mesh, so Ursa cannot follow the call");
         let guess = near.map(|near| format!("Did you mean {near}? ")).unwrap_or_default();
         let advice = "If it is a Service of type ExternalName, ask about the name that it stands for. MeshPassthrough decides about a \
-            Service without sidecars, and about a server outside of the cluster";
+            Service without sidecars or with the annotation `kuma.io/ignore`, and about a server outside of the cluster";
         return Finding::unknown(Step::Name, message, guess + advice);
     }
     let advice = match near {

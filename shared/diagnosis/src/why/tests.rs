@@ -6,6 +6,7 @@ use ursa_state::{Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role
 
 use super::{CallQuery, Explanation, Finding, Step, Verdict, ZoneReports, explain};
 
+mod cluster;
 mod evidence;
 mod following;
 

@@ -16,7 +16,7 @@ use ursa_zone_world::world::MeshWorld;
 use super::{
     MeshCache, SharedParts, build_to,
     eds::{EdsCluster, add_endpoints},
-    virtual_ips::virtual_socket,
+    virtual_ips::{virtual_socket, yields},
 };
 use crate::{
     Builder, Reads,
@@ -263,7 +263,7 @@ fn make(proxy: &Builder<'_>) -> Part {
         ..*proxy
     };
     for (kri, backend) in callable(builder.dataplane, builder.destinations) {
-        if let Some(socket) = virtual_socket(builder.mesh, &kri, &backend) {
+        if let Some(socket) = virtual_socket(builder.mesh, &kri, &backend).filter(|_| !yields(builder.mesh, &kri, &backend)) {
             build_to(&mut builder, &backend, socket, Source::HandedOver);
         }
     }

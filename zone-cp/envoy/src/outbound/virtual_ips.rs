@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use ursa_model::{Kind, Kri};
-use ursa_policy::{Backend, callable, names_of_callable};
+use ursa_policy::{Backend, Destination, callable, names_of_callable};
 use ursa_zone_world::{changes::Topic, demand::Chosen, directory::Records, world::MeshWorld};
 
 use super::{all, build_to};
@@ -18,6 +18,18 @@ pub(super) fn virtual_socket(mesh: &MeshWorld, kri: &Kri, backend: &Backend<'_>)
         ip: mesh.directory.address(kri)?.into(),
         port: u16::try_from(backend.port.port).ok()?,
     })
+}
+
+/// Whether an older service has the same address and port. Several headless Services may list one port of a Pod. The oldest serves it, so
+/// that a new one replaces no listener. Ages are compared in seconds, because Kubernetes stores them so.
+pub(super) fn yields(mesh: &MeshWorld, kri: &Kri, backend: &Backend<'_>) -> bool {
+    let Some(address) = mesh.directory.address(kri).filter(|address| mesh.directory.is_of_pod(*address)) else {
+        return false;
+    };
+    let order = |destination: &Destination| (destination.resource().created.0 / 1000, destination.kri());
+    let has_port = |other: &&Destination| other.ports().iter().any(|port| port.port == backend.port.port);
+    let others = mesh.directory.all_at(address).filter_map(|other| mesh.destinations.get(other));
+    others.filter(has_port).any(|other| order(other) < order(backend.destination))
 }
 
 /// Builds a listener at the virtual IP of every destination that the proxy may call, and the DNS names of those destinations.
@@ -44,7 +56,8 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
     let mut called = BTreeMap::new();
     for (kri, backend) in callable(builder.dataplane, destinations) {
         let socket = virtual_socket(mesh, &kri, &backend).filter(|socket| own.is_none_or(|own| socket.ip != own));
-        if let Some(socket) = socket {
+        // A proxy with a list may lack the older service.
+        if let Some(socket) = socket.filter(|_| listed.is_some() || !yields(mesh, &kri, &backend)) {
             build_to(builder, &backend, socket, source);
             called.insert(kri.with_section(""), backend.destination);
         }
@@ -66,7 +79,8 @@ pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc
         let earlier_clusters = builder.eds_clusters.len();
         for port in destination.ports() {
             let backend = Backend { destination, port };
-            if let Some(socket) = virtual_socket(mesh, kri, &backend).filter(|socket| own.is_none_or(|own| socket.ip != own)) {
+            let socket = virtual_socket(mesh, kri, &backend).filter(|socket| own.is_none_or(|own| socket.ip != own));
+            if let Some(socket) = socket.filter(|_| !yields(mesh, kri, &backend)) {
                 build_to(builder, &backend, socket, Source::HandedOver);
             }
         }

@@ -171,6 +171,17 @@ fn a_service_enters_a_strict_mesh_only_when_a_sidecar_can_take_its_calls() {
 }
 
 #[test]
+fn an_ignored_service_is_told_if_its_pods_refuse_its_calls() {
+    let mut ignored = service();
+    ignored.annotations_mut().insert("kuma.io/ignore".into(), "true".into());
+    let mut zone = Zone::new(vec![ignored]);
+    assert_eq!(zone.with(&[&bare("web-0", "10.0.0.8", true)]), "");
+    assert!(zone.with(&[&pod("web-1", true)]).contains("remove the annotation"));
+    zone.tls_mode(json!({"kind": "Mesh"}), "Permissive");
+    assert_eq!(zone.with(&[&pod("web-1", true)]), "");
+}
+
+#[test]
 fn past_the_limit_a_service_says_that_it_leaves_endpoints_out() {
     let mut zone = Zone::new(vec![service()]);
     zone.tls_mode(json!({"kind": "Mesh"}), "Permissive");

@@ -13,9 +13,15 @@ use crate::pod_state::address;
 pub(crate) enum Difference {
     #[error(
         "its endpoints without a sidecar get no calls from the mesh, because mutual TLS is strict: give them a sidecar, or select them by \
-         a MeshTLS with mode Permissive, or take the Service out of the mesh with the annotation {IGNORE}: \"true\""
+         a MeshTLS with mode Permissive, or, if none has a sidecar, take the Service out of the mesh with the annotation \
+         {IGNORE}: \"true\""
     )]
     Refused,
+    #[error(
+        "its Pods with a sidecar refuse its calls, because they bring no identity and mutual TLS is strict: remove the annotation {IGNORE}, \
+         or select the Pods by a MeshTLS with mode Permissive"
+    )]
+    Ignored,
     #[error(
         "its endpoints without a sidecar are called in plain text, and no permission applies there: if none has a sidecar any more, take \
          the Service out of the mesh with the annotation {IGNORE}: \"true\""

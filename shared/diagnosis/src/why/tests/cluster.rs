@@ -1,0 +1,62 @@
+//! Tests the diagnosis of calls between the Pods of a Kubernetes cluster.
+
+use super::*;
+use crate::why::Outcome;
+
+const SHOP: (&str, &str) = ("k8s.kuma.io/namespace", "shop");
+
+/// Returns a mesh with the Pod `client`, and a service without proxies that has these labels and this status.
+fn cluster(more: &[(&str, &str)], status: Value) -> Mesh {
+    let mut mesh = Mesh::new();
+    let networking = json!({"address": "10.0.0.2", "inbound": [{"port": 80}], "transparentProxying": {"redirectPortOutbound": 15001}});
+    mesh.proxy("client", labels("east", &[SHOP, ("kuma.io/workload", "client")]), networking);
+    mesh.apply(Op::Put(Put {
+        key: key(Kind::MeshService, "web.shop"),
+        labels: labels("east", &[&[SHOP, ("kuma.io/managed-by", "k8s-controller")], more].concat()),
+        spec: json!({"selector": {"dataplaneLabels": {"matchLabels": {"app": "web"}}}, "ports": [{"port": 80}]}),
+        status: Some(status),
+        owner: None,
+        expect: Default::default(),
+    }));
+    mesh
+}
+
+fn step(explanation: &Explanation, step: Step) -> &Finding {
+    explanation.steps.iter().find(|finding| finding.step == step).unwrap()
+}
+
+#[test]
+fn endpoints_without_a_sidecar_are_named() {
+    let called = json!({"called": [{"ip": "10.0.0.8", "ports": {"80": 8080}}]});
+    for (endpoints, verdict, words) in [
+        (called, Verdict::Warning, "plain text"),
+        (json!({"refused": 1}), Verdict::Failed, "strict"),
+    ] {
+        let mesh = cluster(&[("kuma.io/display-name", "web")], json!({"withoutSidecar": endpoints}));
+        let explanation = mesh.why("client", "web");
+        let found = step(&explanation, Step::Proxies);
+        assert!(found.verdict == verdict && found.message.contains(words), "{found:?}");
+        assert_eq!(explanation.answer().works, verdict == Verdict::Warning);
+    }
+}
+
+#[test]
+fn a_pod_of_a_headless_service_is_found_by_its_names_and_its_address() {
+    let of_pod = [
+        ("kuma.io/display-name", "db-0-hash"),
+        ("k8s.kuma.io/is-headless-service", "true"),
+        ("k8s.kuma.io/service-name", "db"),
+        ("statefulset.kubernetes.io/pod-name", "db-0"),
+    ];
+    let mesh = cluster(&of_pod, json!({"vips": [{"ip": "10.0.0.7"}]}));
+    for name in [
+        "db-0.db",
+        "db-0.db.shop:80",
+        "http://db-0.db.shop.svc.cluster.local/",
+        "10.0.0.7:80",
+    ] {
+        assert_eq!(step(&mesh.why("client", name), Step::Name).verdict, Verdict::Ok, "{name}");
+    }
+    // A Service outside of the mesh may have this name.
+    assert_eq!(mesh.why("client", "db-0.db.bank").answer().outcome, Outcome::Unknown);
+}
