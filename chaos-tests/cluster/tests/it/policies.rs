@@ -2,7 +2,7 @@
 use k8s_openapi::api::core::v1::Event;
 use kube::ResourceExt;
 use serde_json::{Value, json};
-use ursa_test_kit::cluster::{Cluster, wait_for_list};
+use ursa_test_kit::cluster::{Cluster, wait, wait_for_list};
 
 use crate::timeouts;
 
@@ -64,7 +64,9 @@ async fn a_policy_too_large_for_the_cluster_has_an_event_and_blocks_no_other() {
 
     let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"numRetries": 1}}}]});
     let own = json!({"type": "MeshRetry", "mesh": mesh.name, "name": mesh.name, "labels": {"kuma.io/origin": "zone"}, "spec": spec});
-    zone.put(&mesh.path(&format!("/meshretries/{}", mesh.name)), &own).await;
+    let own_path = mesh.path(&format!("/meshretries/{}", mesh.name));
+    let write = async || zone.send("PUT".parse().unwrap(), &own_path, Some(&own)).await;
+    wait("the zone takes another policy").until(write).await;
 
     let tells = |event: &Event| {
         let (message, subject) = (event.message.as_deref().unwrap_or_default(), &event.involved_object.name);

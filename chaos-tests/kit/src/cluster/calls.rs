@@ -44,10 +44,12 @@ impl Namespace<'_> {
 }
 
 impl Calls<'_> {
-    /// Waits until `count` calls have ended since the start, whatever their results.
+    /// Waits until `count` calls have ended since the start, whatever their results. The deadline applies to each 100 calls.
     pub async fn at_least(&self, count: usize) {
-        self.wait_for(&format!("{count} calls have ended"), |tally| tally.total() >= count)
-            .await;
+        for count in (100..count).step_by(100).chain([count]) {
+            self.wait_for(&format!("{count} calls have ended"), |tally| tally.total() >= count)
+                .await;
+        }
     }
 
     /// Waits for 20 more calls, so that the calls outlast what the test did before. Then it stops the loop, and returns all results.
