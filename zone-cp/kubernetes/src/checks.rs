@@ -61,7 +61,8 @@ fn lacks_sidecar(pod: &impl ResourceExt) -> Option<bool> {
     let is_exempt =
         injection.is_some_and(|value| inject::DISABLED.contains(&value)) || OF_OPENSHIFT.iter().any(|key| pod.labels().contains_key(*key));
     let has_sidecar = pod.annotations().get(INJECTED).is_some_and(|value| value == "true");
-    (!is_exempt && !has_sidecar && pod.meta().deletion_timestamp.is_none()).then_some(injection.is_some_and(|value| inject::ENABLED.contains(&value)))
+    (!is_exempt && !has_sidecar && pod.meta().deletion_timestamp.is_none())
+        .then_some(injection.is_some_and(|value| inject::ENABLED.contains(&value)))
 }
 
 /// Whether two bundles of CAs have no certificate in common.

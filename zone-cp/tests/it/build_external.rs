@@ -66,6 +66,9 @@ fn a_sidecar_calls_the_egress_of_its_zone() {
     assert_eq!(tls.sans, [spiffe_id("east", "zone-egress")]);
     let hosts = plan.endpoints[API].groups.iter().flat_map(|group| &group.endpoints);
     assert_eq!(hosts.map(|host| host.socket.to_string()).collect::<Vec<_>>(), ["127.0.1.30:10002"]);
+    let cluster = &plan.clusters[API];
+    let is_watched = cluster.http.as_ref().unwrap().pings.is_some() && cluster.breaker.outliers.is_some();
+    assert!(is_watched, "calls through an egress on a dead node would hang");
 }
 
 #[test]

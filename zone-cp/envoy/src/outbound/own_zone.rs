@@ -1,5 +1,5 @@
-//! Defaults by which a caller avoids an instance of its own zone that hangs or has vanished. They need no control plane, and send nothing
-//! to the application. Services of several zones have stricter defaults: [`crate::policy::failover`].
+//! Defaults by which a caller avoids an instance or an egress of its own zone that hangs or has vanished. They need no control plane, and
+//! send nothing to the application. Services of several zones have stricter defaults: [`crate::policy::failover`].
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ const PINGS: Pings = Pings {
     after_idle: None,
 };
 
-/// Adds pings and outlier detection to the cluster of a service in this zone. Call it after the policies are applied. If a policy sets
-/// `outlierDetection` or a health check, that policy alone decides which instances get calls.
+/// Adds pings and outlier detection to a cluster whose endpoints are all in this zone. Call it after the policies are applied. If a policy
+/// sets `outlierDetection` or a health check, that policy alone decides which instances get calls.
 pub(super) fn set_defaults(matched: &Matched, to: &Backend<'_>, cluster: &mut Cluster) {
-    if cluster.leg.is_some() || to.destination.outside().is_some() {
+    if cluster.leg.is_some() {
         return;
     }
     // Only TLS proves that the peer is a proxy. A gRPC server closes a connection that pings this often.
