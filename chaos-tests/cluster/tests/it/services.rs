@@ -20,6 +20,8 @@ enum To {
     /// The address of each endpoint, at this port.
     Pods(u16),
     NodePort,
+    /// The first of the Service's cluster IPs, at port 80. Its name may give BusyBox the other one, and BusyBox tries only one address.
+    FirstIp,
     /// The last of the Service's cluster IPs, at port 80. In a cluster with two IP families, it is an IPv6 address.
     LastIp,
 }
@@ -113,7 +115,7 @@ const SHAPES: [Shape; 22] = [
     shape(
         "dual",
         "ipFamilyPolicy: PreferDualStack, ports: [{ port: 80, targetPort: 9090 }]",
-        To::Name(80),
+        To::FirstIp,
         9090,
     ),
     shape(
@@ -247,6 +249,7 @@ impl Cell<'_> {
                 let node = self.endpoints[0].status.as_ref().unwrap().host_ip.as_ref().unwrap();
                 vec![format!("{node}:{}", spec.ports.as_ref().unwrap()[0].node_port.unwrap())]
             }
+            To::FirstIp => vec![format!("{}:80", spec.cluster_ip.as_ref().unwrap())],
             To::LastIp => match spec.cluster_ips.iter().flatten().last().unwrap() {
                 ip if ip.contains(':') => vec![format!("[{ip}]:80")],
                 ip => vec![format!("{ip}:80")],
