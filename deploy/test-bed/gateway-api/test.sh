@@ -77,7 +77,7 @@ node "$out/suite" -test.v -test.timeout 60m --gateway-class=ursa --cleanup-base-
   --conformance-profiles=$profiles --report-output="$out/report.yaml" \
   --organization=ursa --project=ursa --url=https://ursa.example --version=unreleased --contact=none "$@" >"$out/suite.log" 2>&1 && status=0 || status=1
 # shellcheck disable=SC2016 # The inner shell expands them.
-node env NAMESPACE=ursa-system bash -c 'source "$1"; for _ in {1..30}; do is_at_rest zone_in_effect && exit; sleep 1; done; echo "FAILED  $AT_REST"; exit 1' \
+node env NAMESPACE=ursa-system "out=$out" bash -c 'source "$1"; for _ in {1..30}; do is_at_rest zone_in_effect && exit; sleep 1; done; echo "FAILED  $AT_REST"; exit 1' \
   bash "$deploy/kubernetes/lib.sh" || status=1
 node kubectl -n ursa-system logs deployment/east-zone-cp >"$out/zone-cp.log" || true
 awk -v status=$status '/^    --- PASS/ { passed++ } /^    --- FAIL/ { failed++; print "FAILED  " $3 }
