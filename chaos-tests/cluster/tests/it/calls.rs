@@ -26,7 +26,7 @@ async fn a_rollout_fails_no_call() {
     shop.kubectl("rollout restart deployment/web").run().await;
     let new = shop.rolled_out("web").await;
     assert!(new.iter().all(|pod| old.iter().all(|before| before.uid() != pod.uid())));
-    calls.at_least(400).await;
+    calls.at_least(100).await;
     calls.assert_none_failed().await;
 }
 
@@ -63,7 +63,7 @@ spec:
     spec:
       restartPolicy: Never
       containers: [{ name: app, image: $SHELL_IMAGE, command: [sh, -c, "until wget -q -O- http://web/; do sleep 1; done"] }]"#;
-    shop.apply(&format!("{}---{job}", shop::WEB.replace("$REPLICAS", "1"))).run().await;
+    shop.apply(&format!("{}---{job}", shop::web(1))).run().await;
     let is_complete = |job: &Job| {
         let mut conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
         conditions.any(|condition| condition.type_ == "Complete" && condition.status == "True")

@@ -1,8 +1,9 @@
 //! A Deployment or a namespace enters the mesh and leaves it, as `docs/guides/enter-and-leave-the-mesh.md` says.
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use ursa_test_kit::cluster::{Cluster, Namespace, wait_for_list};
 
-use crate::shop::{CLIENT, WEB, all_answer, has_sidecar, response, secure_mesh};
+use crate::shop::{CLIENT, all_answer, has_sidecar, response, secure_mesh, web};
 
 /// A second Service for the Pods of `web`. It names no protocol, so sidecars forward its bytes.
 const TCP: &str = "
@@ -25,9 +26,14 @@ spec: { rules: [{ default: { mode: $MODE } }] }";
         .await;
 }
 
-/// Waits for a rollout of `web`, and asserts whether its Pod has a sidecar.
+/// Waits until the new Pod of `web` has replaced the old one, which may still be stopping. Asserts whether the new Pod has a sidecar.
 async fn rolled_out(shop: &Namespace<'_>, is_in_mesh: bool) {
-    assert_eq!(Vec::from_iter(shop.rolled_out("web").await.iter().map(has_sidecar)), [is_in_mesh]);
+    shop.kubectl("rollout status deployment/web --timeout 30s")
+        .prints("successfully")
+        .await;
+    let stays = |pod: &&Pod| pod.metadata.deletion_timestamp.is_none();
+    let pods = wait_for_list(&shop.api(), "app=web", "one Pod stays", |all| all.iter().filter(stays).count() == 1).await;
+    assert_eq!(pods.iter().find(stays).map(has_sidecar), Some(is_in_mesh));
 }
 
 async fn set_label(shop: &Namespace<'_>, injection: &str) {
@@ -57,9 +63,7 @@ async fn no_call_fails_and_a_strict_mesh_never_falls_back_to_plain_text() {
     callers.apply(CLIENT).run().await;
     set_tls_mode(&shop, "Permissive").await;
     set_namespace_label(&shop, "disabled").await;
-    shop.apply(&format!("{}---{TCP}---{CLIENT}", WEB.replace("$REPLICAS", "1")))
-        .run()
-        .await;
+    shop.apply(&format!("{}---{TCP}---{CLIENT}", web(1))).run().await;
     rolled_out(&shop, false).await;
     assert_eq!(
         [&shop.ready("client").await, &callers.ready("client").await].map(has_sidecar),
@@ -86,6 +90,7 @@ async fn no_call_fails_and_a_strict_mesh_never_falls_back_to_plain_text() {
     let remove_label = r#"[{"op":"remove","path":"/spec/template/metadata/labels/kuma.io~1sidecar-injection"}]"#;
     shop.kubectl("patch deployment web --type json -p").arg(remove_label).run().await;
     rolled_out(&shop, false).await;
+    shop.rolled_out("web").await;
     for calls in calls {
         calls.assert_none_failed().await;
     }

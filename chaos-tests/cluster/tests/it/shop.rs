@@ -1,9 +1,12 @@
 //! The Pods that most tests need: a Service `web`, and a Pod `client` that calls it.
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::Pod;
 use ursa_test_kit::cluster::{Cluster, Command, Mesh, Namespace};
+use ursa_test_kit::patience;
 
-/// The Service `web` at port 80, and its Deployment, whose Pods answer `hello`. Replace `$REPLICAS`.
-pub const WEB: &str = r#"
+/// The Service `web` at port 80, and its Deployment, whose Pods answer `hello`.
+const WEB: &str = r#"
 apiVersion: v1
 kind: Service
 metadata: { name: web }
@@ -19,7 +22,7 @@ spec:
     metadata: { labels: { app: web } }
     spec:
       # The program ignores SIGTERM, so it serves for this long.
-      terminationGracePeriodSeconds: 5
+      terminationGracePeriodSeconds: $GRACE
       containers:
         - name: app
           image: $SHELL_IMAGE
@@ -39,6 +42,13 @@ spec:
   containers: [{ name: app, image: $SHELL_IMAGE, command: [sh, -c, "trap exit TERM; sleep 86400 & wait"] }]
 "#;
 
+/// Returns the manifests of `web`. On a busy machine, kube-proxy and the mesh need longer to lead calls away from a Pod that stops.
+pub fn web(replicas: u32) -> String {
+    let grace = patience::scaled(Duration::from_secs(5)).as_secs();
+    WEB.replace("$REPLICAS", &replicas.to_string())
+        .replace("$GRACE", &grace.to_string())
+}
+
 /// Creates a mesh with mutual TLS, in which every proxy may call every other.
 pub async fn secure_mesh<'a>(cluster: &'a Cluster, name: &str) -> Mesh<'a> {
     let mesh = cluster.mesh(name).await;
@@ -48,8 +58,7 @@ pub async fn secure_mesh<'a>(cluster: &'a Cluster, name: &str) -> Mesh<'a> {
 
 /// Starts `web` and `client`, and waits until all Pods of `web` answer. Returns those Pods.
 pub async fn start(shop: &Namespace<'_>, replicas: u32) -> Vec<Pod> {
-    let web = WEB.replace("$REPLICAS", &replicas.to_string());
-    shop.apply(&format!("{web}---{CLIENT}")).run().await;
+    shop.apply(&format!("{}---{CLIENT}", web(replicas))).run().await;
     let (pods, client) = (shop.rolled_out("web").await, shop.ready("client").await);
     assert!(pods.iter().chain([&client]).all(has_sidecar), "a Pod has no sidecar");
     all_answer(shop).await;

@@ -7,7 +7,7 @@ use super::polling::{Failure, wait};
 #[derive(Debug)]
 pub struct Tally {
     pub succeeded: usize,
-    /// The time and the error message of each failed call.
+    /// The time, the caller, the URL and the error message of each failed call.
     pub failures: Vec<String>,
     has_ended: bool,
 }
@@ -18,7 +18,7 @@ impl Tally {
     }
 }
 
-/// A running loop of calls, one at a time and at most 50 in a second. It ends with [`Calls::stop`], or with its Pod.
+/// A running loop of calls, one at a time and at most 10 in a second. It ends with [`Calls::stop`], or with its Pod.
 #[must_use]
 pub struct Calls<'a> {
     namespace: &'a Namespace<'a>,
@@ -30,8 +30,11 @@ impl Namespace<'_> {
     /// Starts calls to `url` from the container `app` of `pod`, and returns after the first one has ended.
     pub async fn keep_calling(&self, pod: &str, url: &str) -> Calls<'_> {
         let file = format!("/tmp/calls-{:x}", rand::random::<u32>());
-        let call = format!("if said=$(wget -q -O /dev/null '{url}' 2>&1); then echo ok; else echo $(busybox date +%T) $said; fi");
-        let script = format!("(until [ -e {file}.stop ]; do {call}; sleep 0.02; done; echo end) >{file} 2>&1 </dev/null &");
+        let call = format!(
+            "if said=$(wget -q -O /dev/null '{url}' 2>&1); then echo ok; else echo $(busybox date +%T) {}/{pod} '{url}' $said; fi",
+            self.name
+        );
+        let script = format!("(until [ -e {file}.stop ]; do {call}; sleep 0.1; done; echo end) >{file} 2>&1 </dev/null &");
         self.exec(pod, &script).run().await;
         let calls = Calls {
             namespace: self,

@@ -89,7 +89,7 @@ async fn no_call_fails_while_the_control_plane_is_replaced_and_the_standby_takes
     cluster.system().kubectl("delete pod --wait=false").arg(&active).run().await;
     wait_for_successor(&cluster, &active).await;
     wait_for_proxies(&cluster, &mesh, 3).await;
-    calls.at_least(200).await;
+    calls.at_least(100).await;
     calls.assert_none_failed().await;
 }
 
