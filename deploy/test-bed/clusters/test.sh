@@ -88,7 +88,11 @@ in_both() { KEEP=${KEEP:-$([ ${#started[@]} != ${#clusters[@]} ] || echo 1)} KUB
 zones() { in_both "$charts/check-zones.sh" "$out/zones"; }
 global-objects() { in_both "$charts/check-global-objects.sh" "$out/global-objects"; }
 canary() { in_both "$charts/check-canary.sh" "$out/canary"; }
-multi-cluster-services() { in_both "$HERE/../multi-cluster-services/check.sh" "$out/multi-cluster-services"; }
+multi-cluster-services() {
+  # The check runs in a network that reaches no module proxy.
+  go_for_tests -C "$HERE/../multi-cluster-services" list -deps -test . >/dev/null || return
+  in_both "$HERE/../multi-cluster-services/check.sh" "$out/multi-cluster-services"
+}
 # run CHECK: keeps its output. If it ends before it has counted, this is a failure.
 run() {
   local begun=$SECONDS
