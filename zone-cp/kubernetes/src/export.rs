@@ -112,7 +112,7 @@ impl Export {
             (self.ports.iter().any(|port| port.protocol != "TCP"), "Only TCP ports can be called"),
             (
                 is("internalTrafficPolicy", "Local"),
-                "internalTrafficPolicy has no effect: set trafficDistribution",
+                "internalTrafficPolicy Local is only a preference: calls can go to other nodes and clusters",
             ),
         ];
         all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
