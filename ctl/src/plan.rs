@@ -1,5 +1,5 @@
 //! Formats a plan as text: for each zone, which proxies would change, and how their Envoy configuration would differ. Does no I/O.
-use ursa_state::survey::{ClosedConnections, ProxyGroup, Survey, ZonePlan};
+use ursa_questions::survey::{ClosedConnections, ProxyGroup, Survey, ZonePlan};
 
 use crate::terminal::{Colour, Paint, safe};
 

@@ -10,7 +10,7 @@
 
 use clap::{CommandFactory, Parser, Subcommand};
 use ursa_proxy::args::warn_of_unknown_kuma_variables;
-use ursa_proxy::bootstrap::IpFamilyMode;
+use ursa_proxy::control_plane::IpFamilyMode;
 use ursa_proxy::envoy::{GUARD_COMMAND, Guarded};
 use ursa_proxy::host::has_ipv6;
 use ursa_proxy::program::Companion;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
-use ursa_proxy::bootstrap::ControlPlane;
+use ursa_proxy::control_plane::ControlPlane;
 
 use crate::Config;
 

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use serde_json::Value;
-use ursa_proxy::bootstrap::{DNS_PORT, Flow, IpFamilyMode, TransparentProxy};
+use ursa_proxy::control_plane::{DNS_PORT, Flow, IpFamilyMode, TransparentProxy};
 use ursa_runtime::{document, text};
 
 use crate::Config;

@@ -8,7 +8,7 @@ use ursa_api::authorities::{Authorities, Obstacles, Rotation};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::kind::ca_rotation::Step;
-use ursa_state::survey::IdentityAuthority;
+use ursa_questions::survey::IdentityAuthority;
 
 use super::apply::warnings;
 use crate::access::InMesh;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_proxy::bootstrap::Names;
+use ursa_proxy::control_plane::Names;
 use ursa_runtime::{Backoff, CancellationToken, fs};
 
 /// Name of the file.
@@ -109,7 +109,7 @@ impl NamesCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ursa_proxy::bootstrap::NameRecord;
+    use ursa_proxy::control_plane::NameRecord;
 
     fn names(ip: &str) -> Names {
         Names {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_proxy::bootstrap::Names;
+use ursa_proxy::control_plane::Names;
 use ursa_proxy::program::{CompanionContext, Error};
 use ursa_proxy::readiness::Phase;
 use ursa_runtime::lease::Deadline;

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tracing::{debug, error, warn};
-use ursa_proxy::bootstrap::NamesFeed;
+use ursa_proxy::control_plane::NamesFeed;
 use ursa_runtime::lease::within;
 use ursa_runtime::throttle::Throttle;
 use ursa_runtime::{Backoff, CancellationToken};

@@ -16,7 +16,7 @@ use hickory_proto::rr::rdata::{A, AAAA, SOA};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder};
 use tracing::warn;
-use ursa_proxy::bootstrap::Names;
+use ursa_proxy::control_plane::Names;
 
 /// TTL of negative answers, in seconds. It is short, because a missing name may appear soon.
 const NEGATIVE_TTL: u32 = 5;

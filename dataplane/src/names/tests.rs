@@ -4,7 +4,7 @@ use hickory_proto::rr::{Name, RecordType};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use ursa_proxy::bootstrap::NameRecord;
+use ursa_proxy::control_plane::NameRecord;
 use ursa_runtime::Tasks;
 use ursa_test_kit::{network, wait};
 

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use ursa_model::kind::ca_rotation::Step;
-use ursa_state::survey::ZoneAuthorities;
+use ursa_questions::survey::ZoneAuthorities;
 use ursa_traffic::picture::Missing;
 
 /// The response of `GET /meshes/MESH/_authorities`.

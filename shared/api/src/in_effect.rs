@@ -1,7 +1,7 @@
 //! The response that shows which proxies run a revision, and the sentences in which every client reports it.
 use serde::{Deserialize, Serialize};
 use ursa_model::kind::dataplane_insight::LagCause;
-use ursa_state::in_effect::{Lagging, Revisions, ZoneProxies};
+use ursa_questions::in_effect::{Lagging, Revisions, ZoneProxies};
 use ursa_traffic::picture::Missing;
 
 /// Maximum number of proxies that [`InEffect::problems`] names.

@@ -5,11 +5,11 @@ use std::{future::Future, pin::Pin, sync::Arc};
 use serde_json::Value;
 use tokio::sync::watch;
 use ursa_model::{Resource, ZoneName};
+use ursa_questions::question::Respondent;
 use ursa_runtime::Tasks;
 use ursa_state::{
     Applied, Catalog, Changeset, ObservedView, View,
     events::{Event, Filter},
-    question::Respondent,
 };
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

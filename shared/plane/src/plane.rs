@@ -7,11 +7,11 @@ use serde_json::Value;
 use tokio::sync::watch;
 use ursa_backend::{Backend, BoxFuture, Events, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
 use ursa_model::{Kind, Resource, ResourceKey, ZoneName};
+use ursa_questions::question::Respondent;
 use ursa_runtime::{CancellationToken, Tasks};
 use ursa_state::{
     Applied, Catalog, Changeset, Observed, ObservedView, Revision, Role, View,
     observed::{Holder, ReaderViews},
-    question::Respondent,
 };
 use ursa_store::{Error, Store};
 use ursa_sync::{Sink, SinkError, Source};

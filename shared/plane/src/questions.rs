@@ -15,9 +15,10 @@ use tokio::{sync::Semaphore, time::Instant};
 use tonic::Status;
 use ursa_model::{Kind, Resource, ZoneName, labels};
 use ursa_proto::peer::{ZoneAnswer, ZoneQuestion, observed_client::ObservedClient, zone_answer::Result as Outcome};
+use ursa_questions::in_effect;
+use ursa_questions::question::{self, Answer, HeldAction, MAX_ANSWER, MAX_QUESTIONS, NoAnswer, Question, Respondent, ZONE_TIMEOUT};
 use ursa_runtime::lease::within;
-use ursa_state::question::{self, Answer, HeldAction, MAX_ANSWER, MAX_QUESTIONS, NoAnswer, Question, Respondent, ZONE_TIMEOUT};
-use ursa_state::{Catalog, ObservedView, Role, in_effect};
+use ursa_state::{Catalog, ObservedView, Role};
 use ursa_store::Store;
 use ursa_sync::{
     mapping,

@@ -9,13 +9,14 @@ use futures::{FutureExt, future::join_all};
 use tracing::{debug, info, warn};
 use ursa_backend::{Backend, ProposeError, ProvisionalProposeError};
 use ursa_model::{Resource, ResourceKey, Timestamp, kind::ca_rotation::CaRotation};
+use ursa_questions::{question::Question, survey::Survey};
 use ursa_rollout::{
     Active, Step, Supervisor, ca,
     drain::{self, Drain},
     relays,
 };
 use ursa_runtime::{CancellationToken, heartbeat};
-use ursa_state::{Catalog, Changeset, Op, RequestId, View, question::Question, survey::Survey};
+use ursa_state::{Catalog, Changeset, Op, RequestId, View};
 
 use crate::Plane;
 

@@ -11,7 +11,7 @@ use ursa_runtime::config::{self, Problems, Secret};
 use ursa_runtime::error::Chain;
 use ursa_runtime::{telemetry, tls};
 
-use crate::bootstrap::ControlPlane;
+use crate::control_plane::ControlPlane;
 use crate::{host, token};
 
 /// The levels that Envoy's `--log-level` accepts.

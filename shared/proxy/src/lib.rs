@@ -4,7 +4,7 @@
 //! Flags, `POST /bootstrap`, the readiness port and draining work as in kuma-dp. Envoy's configuration comes from the zone control plane.
 //!
 //! ```text
-//! program::run ── tasks ──> Supervisor ── bootstrap::Client ──> POST https://<cp>/bootstrap
+//! program::run ── tasks ──> Supervisor ── control_plane::Client ──> POST https://<cp>/bootstrap
 //!      │                        │─────── envoy::Process  (a thread of its own forks, waits, reaps)
 //!      │                        │─────── Admin           (unix socket: ready, healthcheck/fail, stats)
 //!      │                        └─────── readiness       (GET /ready for probes)
@@ -19,8 +19,8 @@
 pub mod admin;
 mod app_probes;
 pub mod args;
-pub mod bootstrap;
 pub mod config;
+pub mod control_plane;
 pub mod counters;
 pub mod drain;
 pub mod envoy;

@@ -20,8 +20,8 @@ use ursa_runtime::{
 };
 
 use crate::app_probes;
-use crate::bootstrap::{self, AdminRelay, Client, NamesFeed, Retry, Traffic};
 use crate::config::{Loaded, ProxyConfig};
+use crate::control_plane::{self, AdminRelay, Client, NamesFeed, Retry, Traffic};
 use crate::envoy::leftover::TEMPORARY;
 use crate::envoy::{self, KillSwitch};
 use crate::mesh_metric;
@@ -46,7 +46,7 @@ pub enum Error {
     Config(#[from] config::Error),
     /// The CA cannot be used.
     #[error(transparent)]
-    Bootstrap(#[from] bootstrap::Error),
+    Bootstrap(#[from] control_plane::Error),
     /// The working folder is used by another process, or cannot be created.
     #[error(transparent)]
     WorkDir(#[from] lock::Error),
@@ -195,7 +195,7 @@ pub fn run(
         // In a Pod, the kubelet's probes decide about readiness.
         if config.account_token_file.is_none() {
             let (sender, phases) = ([&*spec.mesh, &spec.name, &spec.instance], beside.phases.clone());
-            let faults = bootstrap::Faults::new(client.clone(), sender, token.clone(), spec.transparent_proxy.is_some());
+            let faults = control_plane::Faults::new(client.clone(), sender, token.clone(), spec.transparent_proxy.is_some());
             late.spawn("faults", OnExit::Ignore, |cancel| faults.run(phases, cancel));
         }
         if let Some(start) = companion {
@@ -238,7 +238,7 @@ async fn exchange_token(client: &Client, spec: &ProxySpec, file: &Path) -> Resul
     let never = CancellationToken::new();
     let given = tokio::select! {
         biased;
-        _ = stop.recv() => Err(bootstrap::Error::Cancelled),
+        _ = stop.recv() => Err(control_plane::Error::Cancelled),
         given = client.exchange_token(&spec.mesh, &spec.name, file, &never) => given,
     };
     given.map_err(Error::Bootstrap)

@@ -17,8 +17,8 @@ use ursa_runtime::throttle::Throttle;
 use ursa_runtime::{CancellationToken, Readiness, ReadinessGuard, Tasks, heartbeat};
 
 use crate::admin::{self, Admin, AdminAddress, State};
-use crate::bootstrap::{self, Bootstrap, BootstrapRequest, DrainRequest, Withdrawn};
 use crate::config::ProxyConfig;
+use crate::control_plane::{self, Bootstrap, BootstrapRequest, DrainRequest, Withdrawn};
 use crate::drain::{DrainWatch, Verdict};
 use crate::envoy::refusal::Refusals;
 use crate::envoy::{self, Exit, KillSwitch, Launch, LogFile, Process, leftover};
@@ -64,7 +64,7 @@ pub enum Error {
     Version(#[from] envoy::VersionError),
     /// The control plane gave no bootstrap.
     #[error(transparent)]
-    Bootstrap(#[from] bootstrap::Error),
+    Bootstrap(#[from] control_plane::Error),
     /// The bootstrap cannot be written.
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: std::io::Error },
@@ -90,7 +90,7 @@ pub struct Supervisor {
     /// Identity and features of the proxy.
     pub spec: ProxySpec,
     /// Fetches the bootstrap.
-    pub client: bootstrap::Client,
+    pub client: control_plane::Client,
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// The working folder, which receives all files that are written. It must exist.
@@ -122,7 +122,7 @@ impl Supervisor {
         let not_ready = self.readiness.guard("envoy");
         Box::pin(async move {
             let (launch, bootstrap) = match self.prepare(&cancel).await {
-                Err(Error::Bootstrap(bootstrap::Error::Cancelled)) => return Ok(()),
+                Err(Error::Bootstrap(control_plane::Error::Cancelled)) => return Ok(()),
                 prepared => prepared?,
             };
             let log = launch.log.clone();
@@ -206,7 +206,7 @@ impl Supervisor {
         Ok((self.launch(path, log, cpuset_threads, bootstrap.is_sidecar), bootstrap))
     }
 
-    fn request(&self, envoy: bootstrap::EnvoyVersion) -> BootstrapRequest {
+    fn request(&self, envoy: control_plane::EnvoyVersion) -> BootstrapRequest {
         let mut request = self.spec.request(envoy);
         request.dataplane_token = self.token.get();
         request.dataplane_token_path = self.config.token_file.as_deref().map(text);

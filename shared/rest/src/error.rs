@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 use ursa_model::{Violations, validate::Violation};
-use ursa_state::question::NoAnswer;
+use ursa_questions::question::NoAnswer;
 
 use crate::auth::User;
 use ursa_backend::Unavailable;

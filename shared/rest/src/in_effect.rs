@@ -8,12 +8,12 @@ use axum::body::Bytes;
 use http::HeaderValue;
 use ursa_api::{applied::ZoneState, in_effect::InEffect};
 use ursa_model::{Kind, kind::zone::Zone};
-use ursa_runtime::{Backoff, lease::Deadline};
-use ursa_state::{
-    GlobalRevision,
+use ursa_questions::{
     in_effect::{MAX_WAIT, ZoneProxies},
     question::{NoAnswer, Question},
 };
+use ursa_runtime::{Backoff, lease::Deadline};
+use ursa_state::GlobalRevision;
 use ursa_traffic::picture::Missing;
 
 use crate::{call::Call, stored::until_stored};

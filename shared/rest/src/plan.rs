@@ -11,11 +11,11 @@ use ursa_model::{
     Kind,
     kind::access_role::{Access, Action},
 };
-use ursa_state::{
-    Change,
+use ursa_questions::{
     question::{Planned, Question},
     survey::{Survey, ZonePlan},
 };
+use ursa_state::Change;
 
 use crate::{call::Call, error::Error};
 

@@ -6,12 +6,12 @@ use axum::body::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use ursa_model::{Resource, Timestamp, ZoneName, kind::ALL};
+use ursa_questions::question::{Answer, NoAnswer, Question, Respondent};
 use ursa_runtime::Tasks;
 use ursa_state::{
     Applied, Catalog, Changeset, Command, HistoryId, Observed, ObservedView, Role, State, View,
     events::{Event, Filter, Report},
     observed::Observation,
-    question::{Answer, NoAnswer, Question, Respondent},
 };
 
 use ursa_backend::{Backend, BoxFuture, Events, Freshness, ProposeError, Site, Unavailable};

@@ -11,10 +11,8 @@ use ursa_model::{
     kind::ca_rotation::{CaRotation, Step},
     labels,
 };
-use ursa_state::{
-    Expect, Op, Put, View,
-    survey::{Authority, IdentityAuthority, Survey, ZoneAuthorities},
-};
+use ursa_questions::survey::{Authority, IdentityAuthority, Survey, ZoneAuthorities};
+use ursa_state::{Expect, Op, Put, View};
 
 use crate::relays::Relays;
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use ursa_model::kind::dataplane_insight::BEHIND_AFTER;
-use ursa_state::{
-    Catalog, GlobalRevision,
+use ursa_questions::{
     in_effect::{Lagging, ZoneProxies},
     question::{Question, Respondent},
     survey::Survey,
 };
+use ursa_state::{Catalog, GlobalRevision};
 use ursa_traffic::{Query, picture::Missing};
 
 use crate::waves::some_of;

@@ -8,7 +8,8 @@ use ursa_model::{
     Resource, Timestamp,
     kind::rollout::{Phase, Rollout, RolloutStatus},
 };
-use ursa_state::{Catalog, question::Respondent};
+use ursa_questions::question::Respondent;
+use ursa_state::Catalog;
 use ursa_traffic::picture::{Figures, Missing};
 
 use crate::{

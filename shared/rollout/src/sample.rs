@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::Timestamp;
-use ursa_state::{Catalog, question::Respondent};
+use ursa_questions::question::Respondent;
+use ursa_state::Catalog;
 use ursa_traffic::{
     Counts, Edge, Query, Window,
     ledger::{RECENT, Reported},

@@ -27,7 +27,8 @@ use ursa_model::{
     share::Share,
 };
 use ursa_policy::{name_of_outbound, select::has_labels};
-use ursa_state::{Catalog, in_effect::Lagging};
+use ursa_questions::in_effect::Lagging;
+use ursa_state::Catalog;
 use ursa_traffic::{Callee, Caller, Counts, Edge};
 
 use crate::{Active, Sample, float};

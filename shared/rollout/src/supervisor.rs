@@ -11,7 +11,8 @@ use ursa_model::{
     Timestamp,
     kind::rollout::{Gate, Phase},
 };
-use ursa_state::{Catalog, question::Respondent};
+use ursa_questions::question::Respondent;
+use ursa_state::Catalog;
 use ursa_traffic::ledger::RECENT;
 
 use crate::{

@@ -14,7 +14,6 @@
 //! - [`observed`]: the observed tier, which is kept in memory and never written to the Raft log.
 //! - [`catalog`]: one interface for reading both tiers.
 //! - [`events`]: human-readable records of what happened.
-//! - [`question`]: queries about a running proxy, and the trait that answers them.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
@@ -24,17 +23,14 @@ pub mod catalog;
 pub mod change;
 pub mod events;
 pub mod history;
-pub mod in_effect;
 pub mod observed;
 pub mod origin;
 pub mod past;
 mod preview;
-pub mod question;
 pub mod recovery;
 mod requests;
 pub mod snapshot;
 pub mod state;
-pub mod survey;
 mod tagged;
 pub mod view;
 pub mod weight;

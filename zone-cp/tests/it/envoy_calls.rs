@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 use ursa_model::Kind;
-use ursa_state::question::Respondent;
+use ursa_questions::question::Respondent;
 use ursa_test_kit::wait;
 use ursa_traffic::{Query, ledger::Flow};
 

@@ -16,7 +16,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use ursa_model::{Kind, Resource, ResourceKey};
 use ursa_pki::node::{CA_LIFE, ClusterCa};
-use ursa_state::question::{LogLevel, Logger, NoAnswer, Question, Respondent};
+use ursa_questions::question::{LogLevel, Logger, NoAnswer, Question, Respondent};
 use ursa_test_kit::wait;
 
 use crate::{

@@ -7,7 +7,7 @@ use ursa_api::deletions::{DeletionList, HeldResources, Restored};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_diagnosis::listed;
-use ursa_state::survey::Survey;
+use ursa_questions::survey::Survey;
 
 use super::GLOBAL;
 use crate::kinds::part;

@@ -1,5 +1,5 @@
 //! Tests of the table's answers to DNS queries.
-use ursa_proxy::bootstrap::NameRecord;
+use ursa_proxy::control_plane::NameRecord;
 
 use super::*;
 

@@ -4,14 +4,12 @@ use std::{path::Path, sync::Arc, time::Duration};
 use serde_json::{Value, json};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 use ursa_plane::Plane;
+use ursa_questions::question::{Answer, NoAnswer, Question, Respondent};
 use ursa_runtime::{
     Stages,
     tasks::{OnExit, Tasks},
 };
-use ursa_state::{
-    Changeset, Expect, Observed, Op, Put, RequestId, Role,
-    question::{Answer, NoAnswer, Question, Respondent},
-};
+use ursa_state::{Changeset, Expect, Observed, Op, Put, RequestId, Role};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 use ursa_sync::{ClientConfig, ClientParts, Deletions, KdsClient, Metrics, client::Token};
 

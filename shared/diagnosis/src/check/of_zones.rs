@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use ursa_state::survey::Survey;
+use ursa_questions::survey::Survey;
 
 use super::{Check, Report};
 use crate::{

@@ -12,10 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::kind::dataplane_insight::LagCause;
 use ursa_model::{Kri, Resource, Timestamp};
-use ursa_state::{
-    Catalog,
-    in_effect::{Lagging, ZoneProxies},
-};
+use ursa_questions::in_effect::{Lagging, ZoneProxies};
+use ursa_state::Catalog;
 use ursa_traffic::Edge;
 
 use crate::{Verdict, evidence, hazards::Survey};

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use ursa_api::deletions::{HeldResource, HeldResources};
 use ursa_model::{Kind, ResourceKey, Timestamp, kind::mesh_multi_zone_service::MeshMultiZoneService, service_labels};
-use ursa_state::{Catalog, KeyFilter, survey::Survey};
+use ursa_questions::survey::Survey;
+use ursa_state::{Catalog, KeyFilter};
 
 use super::{CallEndpoints, Finding, Step};
 use crate::{Verdict, finding::named_zones, health, listed};

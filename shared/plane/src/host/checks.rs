@@ -13,12 +13,10 @@ use ursa_diagnosis::{
     },
 };
 use ursa_model::{Resource, ZoneName};
+use ursa_questions::question::{self, HeldAction, NoAnswer, Question, Respondent};
 use ursa_rest::PlaneSource;
 use ursa_runtime::clock::ClockError;
-use ursa_state::{
-    Role,
-    question::{self, HeldAction, NoAnswer, Question, Respondent},
-};
+use ursa_state::Role;
 use ursa_traffic::Query;
 
 use super::Host;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources};
 use ursa_model::{Kind, Resource, ResourceKey, drain, labels, share};
-use ursa_state::{View, question::HeldAction};
+use ursa_questions::question::HeldAction;
+use ursa_state::View;
 use ursa_sync::{deletions::GLOBAL, receiver::Wait, rollout_record::RolloutRecord};
 
 use super::{MAX_NAMES, PendingDeletions};

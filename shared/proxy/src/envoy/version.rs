@@ -8,7 +8,7 @@ use tokio::process::Command;
 use ursa_runtime::lease::within;
 
 use crate::ENVOY_LINE;
-use crate::bootstrap::EnvoyVersion;
+use crate::control_plane::EnvoyVersion;
 
 /// Timeout of `--version`. It takes milliseconds, unless 100 MB must first be read from a cold disk.
 const DEADLINE: Duration = Duration::from_secs(30);

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_runtime::{CancellationToken, OnExit, SharedRegistry, Tasks};
 
-use crate::bootstrap::{METRICS, NamesFeed};
+use crate::control_plane::{METRICS, NamesFeed};
 use crate::readiness::Phase;
 
 mod collect;

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use crate::VERSION;
-use crate::bootstrap::{BootstrapRequest, EnvoyVersion, KumaDpVersion, MetricsResources, ProxyResources, TransparentProxy, Version};
+use crate::control_plane::{BootstrapRequest, EnvoyVersion, KumaDpVersion, MetricsResources, ProxyResources, TransparentProxy, Version};
 use crate::{host, token};
 
 /// Feature flag: inbounds refuse ports that the Dataplane does not list. It affects only Envoy's configuration.

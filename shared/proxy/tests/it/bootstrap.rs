@@ -7,7 +7,7 @@ use crate::testing::{FakeControlPlane, Reply};
 use prometheus_client::metrics::counter::Counter;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
-use ursa_proxy::bootstrap::{BootstrapRequest, Client, Error, Failure, Retry};
+use ursa_proxy::control_plane::{BootstrapRequest, Client, Error, Failure, Retry};
 use ursa_runtime::error::Chain;
 use ursa_runtime::{CancellationToken, OnExit, Tasks, serve, tls};
 use ursa_test_kit::network;

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use ursa_proxy::bootstrap::{Client, Retry};
+use ursa_proxy::control_plane::{Client, Retry};
 use ursa_proxy::envoy::KillSwitch;
 use ursa_proxy::metrics::Metrics;
 use ursa_proxy::readiness::{self, Phase};

@@ -6,7 +6,7 @@ use crate::testing::{FakeControlPlane, Reply};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tempfile::TempDir;
-use ursa_proxy::bootstrap::{BootstrapRequest, Client, Names, NamesFeed, Retry};
+use ursa_proxy::control_plane::{BootstrapRequest, Client, Names, NamesFeed, Retry};
 use ursa_proxy::token::Token;
 use ursa_runtime::config::Secret;
 use ursa_runtime::{CancellationToken, OnExit, Tasks};

@@ -20,12 +20,12 @@ use ursa_model::{
         mesh_identity::MeshIdentity,
     },
 };
-use ursa_rollout::{ca, relays};
-use ursa_state::{
-    Applied, Catalog,
+use ursa_questions::{
     question::Question,
     survey::{Survey, ZoneAuthorities},
 };
+use ursa_rollout::{ca, relays};
+use ursa_state::{Applied, Catalog};
 
 use super::Answer;
 use crate::{

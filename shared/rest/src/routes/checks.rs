@@ -13,7 +13,8 @@ use ursa_diagnosis::{
     },
 };
 use ursa_model::Timestamp;
-use ursa_state::{Catalog, question::Question, survey::Survey};
+use ursa_questions::{question::Question, survey::Survey};
+use ursa_state::Catalog;
 use ursa_traffic::Query;
 
 use super::{health, lost};

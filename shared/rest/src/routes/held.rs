@@ -24,12 +24,12 @@ use ursa_model::{
     kind::Encoding,
     labels,
 };
-use ursa_rollout::drain::{Drain, Goal, Phase, Record};
-use ursa_state::{
-    Applied, Catalog,
+use ursa_questions::{
     question::{HeldAction, Question},
     survey::Survey,
 };
+use ursa_rollout::drain::{Drain, Goal, Phase, Record};
+use ursa_state::{Applied, Catalog};
 
 use super::{Answer, Routes, changesets, health};
 use crate::{

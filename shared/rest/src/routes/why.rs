@@ -17,8 +17,8 @@ use ursa_model::{
     kind::access_role::{Access, Action},
     on_demand::Loaded,
 };
+use ursa_questions::question::Question;
 use ursa_runtime::lease::Deadline;
-use ursa_state::question::Question;
 use ursa_traffic::{Counts, Query};
 
 use super::{Answer, health, held, traffic};

@@ -10,7 +10,8 @@ use ursa_model::{
         mesh_load_balancing_strategy::{Conf, LoadBalancerType},
     },
 };
-use ursa_state::{Catalog, question::Respondent};
+use ursa_questions::question::Respondent;
+use ursa_state::Catalog;
 use ursa_traffic::{Callee, Query};
 
 use super::{

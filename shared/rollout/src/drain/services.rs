@@ -19,7 +19,8 @@ use ursa_model::{
     labels,
     service_labels::Group,
 };
-use ursa_state::{Catalog, question::Respondent};
+use ursa_questions::question::Respondent;
+use ursa_state::Catalog;
 use ursa_traffic::{Callee, Caller, Edge, Query};
 
 use super::{Drain, Goal};

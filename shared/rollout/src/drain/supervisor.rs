@@ -12,7 +12,8 @@ use ursa_model::{
     drain::DRAINED,
     kind::{dataplane_insight::BEHIND_AFTER, rollout::Gate},
 };
-use ursa_state::{Catalog, question::Respondent};
+use ursa_questions::question::Respondent;
+use ursa_state::Catalog;
 use ursa_traffic::{Counts, Edge, Query, ledger::RECENT};
 
 use super::{

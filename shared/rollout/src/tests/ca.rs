@@ -1,7 +1,7 @@
 //! Tests the conditions that a CA rotation waits for.
 
 use ursa_model::kind::ca_rotation::{CaRotation, Step};
-use ursa_state::survey::{Authority, IdentityAuthority, Proxies, Survey, ZoneAuthorities};
+use ursa_questions::survey::{Authority, IdentityAuthority, Proxies, Survey, ZoneAuthorities};
 use ursa_traffic::picture::Missing;
 
 use crate::{ca, relays::Relays};

@@ -11,7 +11,8 @@ use ursa_model::{
         rollout::{Gate, Phase},
     },
 };
-use ursa_state::{Op, in_effect::Lagging};
+use ursa_questions::in_effect::Lagging;
+use ursa_state::Op;
 
 use super::mesh::{Calls, Mesh, USUAL, lag, put, request, timeout};
 use crate::{Progress, start};

@@ -11,12 +11,11 @@ use ursa_model::{
     labels::{self, Site},
     service_labels,
 };
-use ursa_state::{
-    Catalog, Changeset, Command, Expect, Observed, Op, Put, RequestId, Role, State,
+use ursa_questions::{
     in_effect::{Lagging, ZoneProxies},
-    observed::Observation,
     question::{self, Answer, NoAnswer, Question, Respondent},
 };
+use ursa_state::{Catalog, Changeset, Command, Expect, Observed, Op, Put, RequestId, Role, State, observed::Observation};
 use ursa_traffic::{
     Callee, Caller, Counts, Edge, Query, Window,
     counts::Tries,

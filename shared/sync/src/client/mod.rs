@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tracing::{info, warn};
 use ursa_model::{Timestamp, ZoneName};
+use ursa_questions::question::Respondent;
 use ursa_runtime::{
     Secret, Stages,
     address::Server,
@@ -32,7 +33,7 @@ use ursa_runtime::{
     text,
     tls::{self, Cause},
 };
-use ursa_state::{GlobalRevision, question::Respondent};
+use ursa_state::GlobalRevision;
 
 use crate::{
     deletions::Deletions,

@@ -15,7 +15,8 @@ use ursa_model::{
     labels::{DISPLAY_NAME, K8S_NAMESPACE, KDS_SYNC, ORIGIN, ZONE},
     wire,
 };
-use ursa_state::{Catalog, question::Planned};
+use ursa_questions::question::Planned;
+use ursa_state::Catalog;
 
 use crate::{
     digest,

@@ -34,11 +34,9 @@ use ursa_proto::{
     },
     peer::{events_server::EventsServer, quotas_server::QuotasServer},
 };
+use ursa_questions::question::{MAX_ANSWER, MAX_QUESTIONS};
 use ursa_runtime::{OnExit, Stages, Tasks, lease::Deadline};
-use ursa_state::{
-    GlobalRevision,
-    question::{MAX_ANSWER, MAX_QUESTIONS},
-};
+use ursa_state::GlobalRevision;
 
 use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES,

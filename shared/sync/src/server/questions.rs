@@ -17,8 +17,8 @@ use ursa_proto::kds::{
     AdminOutputFormat, ClustersRequest, ClustersResponse, StatsRequest, StatsResponse, XdsConfigRequest, XdsConfigResponse,
     clusters_response, stats_response, xds_config_response,
 };
+use ursa_questions::question::{MAX_QUESTIONS, NoAnswer, Question, ZONE_TIMEOUT};
 use ursa_runtime::lease::within;
-use ursa_state::question::{MAX_QUESTIONS, NoAnswer, Question, ZONE_TIMEOUT};
 
 use super::gate::{Admission, Closing};
 

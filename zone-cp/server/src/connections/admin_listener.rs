@@ -25,8 +25,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use ursa_model::envoy;
 use ursa_pki::node::{CA_LIFE, ClusterCa, ClusterName, node_uri};
+use ursa_questions::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_TIMEOUT};
 use ursa_runtime::{Backoff, CancellationToken, lease::within};
-use ursa_state::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_TIMEOUT};
 use ursa_zone_xds::snapshot::{ProxySnapshot, XdsResource, XdsType};
 
 /// Default admin port of a Dataplane (`networking.admin.port`), as in Kuma.

@@ -29,8 +29,8 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use tokio::sync::oneshot;
 use ursa_model::{Kind, ResourceKey};
+use ursa_questions::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_TIMEOUT};
 use ursa_runtime::{lease::within, serve::ShutdownSignal};
-use ursa_state::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_TIMEOUT};
 use ursa_zone_world::proxy::ProxyId;
 
 use super::{

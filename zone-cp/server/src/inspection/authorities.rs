@@ -7,10 +7,8 @@ use time::OffsetDateTime;
 use ursa_model::{Timestamp, kind::mesh_identity::MeshIdentity};
 use ursa_pki::CertificateAuthority;
 use ursa_policy::Parsed;
-use ursa_state::{
-    View,
-    survey::{self, IdentityAuthority, Proxies, ZoneAuthorities},
-};
+use ursa_questions::survey::{self, IdentityAuthority, Proxies, ZoneAuthorities};
+use ursa_state::View;
 use ursa_zone_world::{
     authority::Authority,
     proxy::ProxyId,
@@ -26,7 +24,7 @@ use crate::{
 /// How long the CA report waits for the proxies to accept their latest configuration.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answers [`ursa_state::question::Question::Authorities`]. `view` must be at least as new as `world`.
+/// Answers [`ursa_questions::question::Question::Authorities`]. `view` must be at least as new as `world`.
 pub(super) async fn answer(world: &World, view: &View, connections: &Connections, mesh: &str) -> ZoneAuthorities {
     let zone = world.zone.to_string();
     let Some(of_mesh) = world.mesh(mesh) else {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use ursa_model::envoy;
 use ursa_policy::Shadow;
-use ursa_state::question::{MAX_ANSWER, NoAnswer, Question};
+use ursa_questions::question::{MAX_ANSWER, NoAnswer, Question};
 use ursa_zone_world::{proxy::ProxyId, world::World};
 use ursa_zone_xds::{
     Generator,

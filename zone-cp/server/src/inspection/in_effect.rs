@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use ursa_model::{Resource, kind::dataplane_insight::LagCause};
-use ursa_state::{
-    GlobalRevision, HistoryId, RevisionChanges, View,
+use ursa_questions::{
     in_effect::{Lagging, MAX_LISTED, MAX_WAIT, Revisions, ZoneProxies},
     survey::Proxies,
 };
+use ursa_state::{GlobalRevision, HistoryId, RevisionChanges, View};
 use ursa_zone_world::{proxy::ProxyId, services::is_local, world::World};
 
 use crate::connections::{
@@ -16,7 +16,7 @@ use crate::connections::{
     running::{Position, Span, Tally},
 };
 
-/// Answers [`ursa_state::question::Question::InEffect`]. `view` must contain the change.
+/// Answers [`ursa_questions::question::Question::InEffect`]. `view` must contain the change.
 pub(super) async fn answer(
     world: &World,
     view: &View,

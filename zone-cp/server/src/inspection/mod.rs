@@ -13,10 +13,8 @@ use ursa_model::{
     Resource,
     on_demand::{Loaded, LoadedService},
 };
-use ursa_state::{
-    View,
-    question::{self, Answer, MAX_QUESTIONS, NoAnswer, Question, Respondent},
-};
+use ursa_questions::question::{self, Answer, MAX_QUESTIONS, NoAnswer, Question, Respondent};
+use ursa_state::View;
 use ursa_traffic::Query;
 use ursa_zone_world::{proxy::ProxyId, world::World};
 use ursa_zone_xds::Generator;

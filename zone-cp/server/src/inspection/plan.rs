@@ -18,12 +18,12 @@ use json_patch::PatchOperation;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use ursa_model::{Resource, labels::DISPLAY_NAME, share::Share};
-use ursa_runtime::lease::Deadline;
-use ursa_state::{
-    Expect, Op, Put, View,
+use ursa_questions::{
     question::{NoAnswer, Planned},
     survey::{FieldDifference, ProxyGroup, ResourceDifference, ZonePlan},
 };
+use ursa_runtime::lease::Deadline;
+use ursa_state::{Expect, Op, Put, View};
 use ursa_zone_world::{proxy::ProxyId, world::World};
 use ursa_zone_xds::{
     Generator,
@@ -45,7 +45,7 @@ type Hash = [u8; 32];
 /// The difference between two versions of one xDS resource, as shown to the user, and a hash of the untruncated difference.
 type Compared = Arc<(ResourceDifference, Hash)>;
 
-/// Answers [`ursa_state::question::Question::Plan`]. This function blocks, so call it on a blocking thread.
+/// Answers [`ursa_questions::question::Question::Plan`]. This function blocks, so call it on a blocking thread.
 pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, changes: Vec<Planned>) -> Result<ZonePlan, NoAnswer> {
     let deadline = Deadline::after(TIME_LIMIT);
     let (planned, _) = view

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::Deserialize;
 use tracing::error;
-use ursa_state::question::NoAnswer;
+use ursa_questions::question::NoAnswer;
 
 /// The placeholder that Kuma and Envoy use.
 const REDACTED: &str = "[redacted]";

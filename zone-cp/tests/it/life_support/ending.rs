@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
-use ursa_state::{in_effect::ZoneProxies, question::Question, survey::Survey};
+use ursa_questions::{in_effect::ZoneProxies, question::Question, survey::Survey};
 use ursa_test_kit::at_rest::{self, ControlPlane, Ending};
 use ursa_zone_cp::inspection::Inspection;
 

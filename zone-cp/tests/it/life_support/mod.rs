@@ -19,7 +19,7 @@ use ursa_pki::token::{self, DataplaneClaims, SigningKey};
 use ursa_proxy::{
     Admin, ProxyConfig, ProxySpec, Supervisor,
     admin::AdminAddress,
-    bootstrap::{BootstrapRequest, Client, NamesFeed, Retry},
+    control_plane::{BootstrapRequest, Client, NamesFeed, Retry},
     envoy::KillSwitch,
     mesh_metric,
     metrics::Metrics,
@@ -434,7 +434,7 @@ impl Life {
             folder: work_dir.path().to_owned(),
             redirected: false,
         });
-        let questions = ursa_proxy::bootstrap::AdminRelay::new(client.clone(), MESH, &name, token.clone(), &spec.instance);
+        let questions = ursa_proxy::control_plane::AdminRelay::new(client.clone(), MESH, &name, token.clone(), &spec.instance);
         tasks.spawn("questions", OnExit::Ignore, |cancel| questions.answer(phases, cancel));
         let supervisor = Supervisor {
             config,

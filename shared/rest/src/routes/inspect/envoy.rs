@@ -7,7 +7,7 @@
 use axum::{body::Body, response::IntoResponse};
 use http::{StatusCode, header};
 use ursa_model::{Kind, kind::access_role::Access};
-use ursa_state::question::{InvalidLogSetting, LogLevel, Logger, Question};
+use ursa_questions::question::{InvalidLogSetting, LogLevel, Logger, Question};
 
 use super::{Answer, dataplane};
 use crate::{absent, call::Call, error::Error, routes::fields::Fields};

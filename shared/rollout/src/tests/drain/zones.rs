@@ -9,12 +9,11 @@ use ursa_model::{
     labels::{self, Site},
     relay::RELAY,
 };
-use ursa_state::{
-    Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role, State,
+use ursa_questions::{
     in_effect::Lagging,
-    observed::Observation,
     question::{self, Answer, NoAnswer, Question, Respondent},
 };
+use ursa_state::{Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role, State, observed::Observation};
 use ursa_traffic::{
     Callee, Caller, Counts, Edge, Findings, Query, Window,
     counts::Tries,

@@ -3,7 +3,7 @@
 use super::*;
 use ursa_model::Resource;
 use ursa_proto::kds::{StatsResponse, XdsConfigResponse, stats_response, xds_config_response};
-use ursa_state::question::{Answer, NoAnswer, Question, Respondent};
+use ursa_questions::question::{Answer, NoAnswer, Question, Respondent};
 use ursa_sync::server::NameInZone;
 
 /// Answers with the Dataplane's name and the question.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use ursa_state::survey::ClosedConnections;
+use ursa_questions::survey::ClosedConnections;
 use ursa_zone_xds::{
     admission::loses_callers,
     names,

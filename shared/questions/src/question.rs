@@ -10,9 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::{Kind, Labels, Resource, ResourceKey};
+use ursa_state::GlobalRevision;
 use ursa_traffic::{Query, Window, picture::Missing};
-
-use crate::GlobalRevision;
 
 /// Maximum size of an answer, in bytes. The configuration of an Envoy with 1,000 clusters and their endpoints takes about a third of this.
 pub const MAX_ANSWER: usize = 32 * 1024 * 1024;

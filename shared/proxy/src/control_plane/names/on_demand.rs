@@ -13,7 +13,7 @@ use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
 
 use super::{Names, NamesFeed};
-use crate::bootstrap::client::Session;
+use crate::control_plane::client::Session;
 use crate::readiness::Phase;
 
 /// Key of the Envoy runtime value that says whether the zone is unreachable. Envoy's configuration reads it.
@@ -143,8 +143,8 @@ mod tests {
     use ursa_runtime::tls::ServerTls;
 
     use super::*;
-    use crate::bootstrap::names::METRICS;
-    use crate::bootstrap::{Client, Retry};
+    use crate::control_plane::names::METRICS;
+    use crate::control_plane::{Client, Retry};
     use crate::token::Token;
 
     #[tokio::test(start_paused = true)]
