@@ -1,6 +1,6 @@
 //! The items of `GET /events`.
 use serde::{Deserialize, Serialize};
-use ursa_state::events::{Event, Severity, Subject};
+use ursa_state::events::{Event, EventDetails, Severity, Subject};
 
 /// One event. `time` is when it last happened, in RFC 3339.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -20,6 +20,8 @@ pub struct EventBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     pub message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub details: Option<EventDetails>,
 }
 
 impl From<&Event> for EventBody {
@@ -36,6 +38,7 @@ impl From<&Event> for EventBody {
             node: event.node,
             revision: event.revision,
             message: event.message.clone(),
+            details: event.details.clone(),
         }
     }
 }

@@ -17,7 +17,7 @@ use ursa_rollout::{
 
 use crate::{
     Evidence, Finding, Verdict, hazards,
-    health::{self, DISABLED, Named, State},
+    health::{self, Named, State},
     hidden_zones,
     incident::{self, Incident},
     listed, service_calls,
@@ -159,7 +159,10 @@ pub fn zones(zones: &[Named]) -> Vec<Finding> {
             format!("Other zones cannot call zone {name}: {}", health.reason),
             INGRESS_ADVICE,
         ),
-        _ if health.reason == DISABLED => Finding::new(Verdict::Warning, format!("Zone {name} is disabled"), "Enable it, or delete it"),
+        // A control plane before 0.5 says so only in the reason.
+        _ if health.disabled || health.reason == "it is disabled" => {
+            Finding::new(Verdict::Warning, format!("Zone {name} is disabled"), "Enable it, or delete it")
+        }
         _ => {
             let since = health.since.as_ref().map(|since| format!(" at {since}")).unwrap_or_default();
             let message = format!(

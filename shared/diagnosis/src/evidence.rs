@@ -1,7 +1,10 @@
 //! The input of the diagnosis: resources, traffic and events.
 
 use ursa_model::{Kind, Kri, Resource, Timestamp, labels};
-use ursa_state::{Catalog, events::Event};
+use ursa_state::{
+    Catalog,
+    events::{Event, EventDetails},
+};
 use ursa_traffic::{Callee, Caller, Window, picture::Missing};
 
 /// The input of the diagnosis.
@@ -37,25 +40,48 @@ pub struct LostProxy {
     pub zone: String,
     /// When the Dataplane was removed, in RFC 3339.
     pub time: String,
-    /// The message of the event `ProxyLost`. It begins with `the proxy of workload NAME` or `the zone ingress of workload NAME`.
+    /// The message of the event `ProxyLost`.
     pub message: String,
+    /// The proxy's workload. Empty if it had none.
+    #[serde(default)]
+    pub workload: String,
+    /// Whether the proxy was a zone ingress.
+    #[serde(default)]
+    pub ingress: bool,
+}
+
+impl From<Event> for LostProxy {
+    fn from(event: Event) -> Self {
+        let details = event.details.unwrap_or_else(|| details_of_older_zone(&event.message));
+        Self {
+            mesh: event.subject.mesh,
+            name: event.subject.name,
+            zone: event.zone,
+            time: event.time.rfc3339(),
+            message: event.message,
+            workload: details.workload,
+            ingress: details.ingress,
+        }
+    }
+}
+
+/// Parses the message `ProxyLost` of a zone before 0.5, which sends no details.
+fn details_of_older_zone(message: &str) -> EventDetails {
+    let workload = message.split_once(" of workload ").and_then(|(_, rest)| rest.split(' ').next());
+    EventDetails {
+        workload: workload.unwrap_or_default().to_owned(),
+        ingress: message.starts_with("the zone ingress"),
+        ..EventDetails::default()
+    }
 }
 
 impl LostProxy {
-    pub(crate) fn workload(&self) -> Option<&str> {
-        self.message.split_once(" of workload ")?.1.split(' ').next()
-    }
-
     /// The proxy's name for messages. Its Dataplane is gone, so only the hashed name and the workload are known.
     pub(crate) fn title(&self) -> String {
-        match self.workload().filter(|_| !self.zone.is_empty()) {
-            Some(workload) => format!("one of {workload} in {}", self.zone),
-            None => self.name.clone(),
+        match self.workload.is_empty() || self.zone.is_empty() {
+            true => self.name.clone(),
+            false => format!("one of {} in {}", self.workload, self.zone),
         }
-    }
-
-    pub(crate) fn is_ingress(&self) -> bool {
-        self.message.starts_with("the zone ingress")
     }
 }
 

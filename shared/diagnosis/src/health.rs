@@ -66,6 +66,9 @@ pub struct Health {
     /// When this state began, in RFC 3339. It is shown after the reason, as in `it disconnected 24s ago`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
+    /// Whether an administrator has disabled the zone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disabled: bool,
 }
 
 impl Health {
@@ -78,7 +81,7 @@ impl Health {
         Self {
             state,
             reason: reason.into(),
-            since: None,
+            ..Self::default()
         }
     }
 
@@ -187,14 +190,14 @@ pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now
 /// Determines a zone's health from its connection to the global control plane.
 pub fn of_zone_connection(is_enabled: bool, insight: Option<&ZoneInsight>) -> Health {
     match insight {
-        _ if !is_enabled => Health::new(State::Offline, DISABLED),
+        _ if !is_enabled => Health {
+            disabled: true,
+            ..Health::new(State::Offline, "it is disabled")
+        },
         Some(insight) if insight.is_online() => Health::new(State::Online, ""),
         _ => Health::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone())),
     }
 }
-
-/// The `reason` in the health of a zone that an administrator has disabled.
-pub(crate) const DISABLED: &str = "it is disabled";
 
 /// Determines the health of a stored Zone from its connection. `here` is this control plane's zone. At a zone control plane (`here` is set)
 /// the health is unknown, because only the global control plane sees the zones' connections.
@@ -216,7 +219,7 @@ pub(crate) fn ingress_problem(evidence: &Evidence, zone: &str) -> Option<String>
         .filter(|proxy| proxy.label(labels::LISTENER_ZONE_INGRESS).is_some());
     let ingresses: Vec<_> = ingresses.collect();
     let is_offline = |ingress: &&std::sync::Arc<Resource>| of_proxy(catalog, here.as_deref(), ingress, *now).takes_no_calls();
-    let is_lost = || evidence.lost.iter().any(|lost| lost.zone == zone && lost.is_ingress());
+    let is_lost = || evidence.lost.iter().any(|lost| lost.zone == zone && lost.ingress);
     let callers: Vec<&str> = evidence.cannot_reach(zone).collect();
     if !ingresses.is_empty() && ingresses.iter().all(is_offline) {
         Some(format!("the ingress of zone {zone} is offline"))

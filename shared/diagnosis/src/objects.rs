@@ -92,6 +92,7 @@ mod tests {
                 node: 1,
                 revision: None,
                 message: format!("text {id}"),
+                details: None,
             }));
         let checks = check::of(&evidence).checks.into_iter().filter(|check| check.check == "objects");
         checks.map(|check| check.finding.verdict).collect()

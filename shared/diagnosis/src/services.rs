@@ -90,7 +90,7 @@ fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evid
     let selected = spec.selector.dataplane_labels.as_ref();
     let workload = selected.and_then(|selected| selected.match_labels.get(labels::WORKLOAD));
     let is_own =
-        |lost: &crate::LostProxy| lost.mesh == service.mesh && lost.zone == *zone && lost.workload() == workload.map(String::as_str);
+        |lost: &crate::LostProxy| lost.mesh == service.mesh && lost.zone == *zone && lost.workload == workload.map_or("", String::as_str);
     let reason = format!("{ready} of its {total} proxies are connected and ready");
     service.proxies = Some(Proxies { ready, total });
     service.health = match (ready, total) {

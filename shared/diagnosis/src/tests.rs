@@ -65,12 +65,32 @@ fn a_service_is_offline_without_its_proxies_and_unknown_without_its_zone() {
 }
 
 #[test]
+fn the_words_about_a_lost_proxy_count_only_if_its_zone_sends_no_details() {
+    use ursa_state::events::{Event, EventDetails, Reason, Report, Subject};
+    let read = |report| {
+        let lost = LostProxy::from(Event::new(1, 1, report));
+        (lost.workload, lost.ingress)
+    };
+    let older = Report::new(
+        Reason::ProxyLost,
+        Subject::default(),
+        "the zone ingress of workload gate at 192.0.2.9 ended",
+    );
+    assert_eq!(read(older.clone()), ("gate".to_owned(), true));
+    let details = EventDetails {
+        workload: "web".to_owned(),
+        ..EventDetails::default()
+    };
+    assert_eq!(read(older.with_details(details)), ("web".to_owned(), false));
+}
+
+#[test]
 fn a_zone_that_has_lost_its_ingress_fails_also_after_the_dataplane_is_gone() {
     let mut mesh = mesh();
     let mut lost = evidence(&mesh);
     lost.lost.push(LostProxy {
         zone: "west".to_owned(),
-        message: "the zone ingress of workload gate at 192.0.2.9 ended".to_owned(),
+        ingress: true,
         ..LostProxy::default()
     });
     assert_eq!(failures(&lost), [""; 0], "another ingress has taken over");

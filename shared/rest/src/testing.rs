@@ -153,19 +153,7 @@ impl Memory {
     pub fn happened(&self, report: Report) -> u64 {
         let mut all = self.events.all.lock();
         let id = all.len() as u64 + 1;
-        all.push(Event {
-            id,
-            time: report.at,
-            first: report.at,
-            count: report.times,
-            severity: report.severity,
-            reason: report.reason.name().to_owned(),
-            subject: report.subject,
-            zone: report.zone,
-            node: 1,
-            revision: report.revision,
-            message: report.message,
-        });
+        all.push(Event::new(id, 1, report));
         self.events.newest.send_replace(id);
         id
     }

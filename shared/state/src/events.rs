@@ -238,6 +238,21 @@ impl From<&ResourceKey> for Subject {
     }
 }
 
+/// The facts of an event that programs read, so that none has to parse the message. Events of versions before 0.5 have no details.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct EventDetails {
+    /// The workload of a lost proxy.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub workload: String,
+    /// Whether a lost proxy was a zone ingress.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ingress: bool,
+    /// The address of the machine whose clock differs. Empty for the clock of the zone control plane.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub machine: String,
+}
+
 /// An event as its source reports it, before it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
@@ -249,6 +264,7 @@ pub struct Report {
     pub zone: String,
     pub revision: Option<u64>,
     pub message: String,
+    pub details: Option<EventDetails>,
     /// Number of occurrences since the last report.
     pub times: u64,
 }
@@ -264,6 +280,7 @@ impl Report {
             zone: String::new(),
             revision: None,
             message: message.as_ref().chars().take(MAX_MESSAGE).collect(),
+            details: None,
             times: 1,
         }
     }
@@ -278,6 +295,16 @@ impl Report {
     #[must_use]
     pub fn in_zone(mut self, zone: &str) -> Self {
         self.zone = zone.chars().take(MAX_NAME).collect();
+        self
+    }
+
+    /// Adds details. Truncates their texts, because they may come from a zone.
+    #[must_use]
+    pub fn with_details(mut self, mut details: EventDetails) -> Self {
+        for text in [&mut details.workload, &mut details.machine] {
+            *text = text.chars().take(MAX_NAME).collect();
+        }
+        self.details = Some(details);
         self
     }
 
@@ -327,9 +354,29 @@ pub struct Event {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     pub message: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<EventDetails>,
 }
 
 impl Event {
+    /// Creates the event with this `id` from its first report at `node`.
+    pub fn new(id: u64, node: u64, report: Report) -> Self {
+        Self {
+            id,
+            time: report.at,
+            first: report.at,
+            count: report.times,
+            severity: report.severity,
+            reason: report.reason.name().to_owned(),
+            subject: report.subject,
+            zone: report.zone,
+            node,
+            revision: report.revision,
+            message: report.message,
+            details: report.details,
+        }
+    }
+
     /// The hash that [`Report::dedup_hash`] gives for the reports of this event.
     pub fn dedup_hash(&self) -> u64 {
         dedup_hash(&self.reason, &self.subject, &self.zone, &self.message)
@@ -439,22 +486,6 @@ impl Recorder {
 mod tests {
     use super::*;
 
-    fn event(report: &Report) -> Event {
-        Event {
-            id: 1,
-            time: report.at,
-            first: report.at,
-            count: report.times,
-            severity: report.reason.severity(),
-            reason: report.reason.name().to_owned(),
-            subject: report.subject.clone(),
-            zone: report.zone.clone(),
-            node: 1,
-            revision: report.revision,
-            message: report.message.clone(),
-        }
-    }
-
     #[test]
     fn a_full_queue_loses_and_counts_what_comes_later() {
         let (recorder, mut queue) = Recorder::new();
@@ -475,7 +506,7 @@ mod tests {
         let proxy = Subject::named(Kind::Dataplane, "default", "web");
         let report = Report::new(Reason::ProxyRefused, proxy, "x".repeat(5_000)).in_zone("east");
         assert_eq!(report.message.len(), MAX_MESSAGE);
-        let event = event(&report);
+        let event = Event::new(1, 1, report.clone());
         assert_eq!(event.dedup_hash(), report.dedup_hash());
         let text = |text: &str| text.to_owned();
         let all = Filter::default();

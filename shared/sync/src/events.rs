@@ -70,6 +70,7 @@ pub fn to_global(event: &Event, name: String) -> Option<EventReport> {
         mesh: event.subject.mesh.clone(),
         name,
         message: event.message.clone(),
+        details: event.details.iter().flat_map(serde_json::to_string).collect(),
     })
 }
 
@@ -78,7 +79,10 @@ pub fn of_zone(told: &EventReports) -> impl Iterator<Item = Report> {
     told.reports.iter().take(MAX_REPORTS).filter_map(|report| {
         let reason = REPORTED_REASONS.into_iter().find(|reason| reason.name() == report.reason)?;
         let subject = Subject::named(report.kind.parse::<Kind>().ok()?, &report.mesh, &report.name);
-        let kept = Report::new(reason, subject, &report.message).in_zone(&told.zone);
+        let mut kept = Report::new(reason, subject, &report.message).in_zone(&told.zone);
+        if let Ok(details) = serde_json::from_str(&report.details) {
+            kept = kept.with_details(details);
+        }
         // Limit the event's time to the global's current time, because the zone's clock may be ahead.
         let at = Timestamp(report.at).min(kept.at);
         Some(Report {
@@ -101,6 +105,24 @@ mod tests {
             mesh: "default".into(),
             name: "web-1".into(),
             message: "its token has expired".into(),
+            details: String::new(),
+        }
+    }
+
+    #[test]
+    fn the_global_gets_the_details_of_an_event_and_invents_none() {
+        let lost = Report::new(Reason::ProxyLost, Subject::named(Kind::Dataplane, "default", "gate-1"), "");
+        let details = ursa_state::events::EventDetails {
+            workload: "gate".into(),
+            ingress: true,
+            machine: String::new(),
+        };
+        for sent in [lost.clone().with_details(details), lost] {
+            let told = EventReports {
+                zone: "east".into(),
+                reports: Vec::from_iter(to_global(&Event::new(1, 1, sent.clone()), "gate-1".into())),
+            };
+            assert_eq!(of_zone(&told).next().unwrap().details, sent.details);
         }
     }
 

@@ -15,7 +15,7 @@ use tracing::info;
 use ursa_model::{Kind, Resource, ResourceKey, labels};
 use ursa_state::{
     Op, View,
-    events::{Reason, Recorder, Report, Subject},
+    events::{EventDetails, Reason, Recorder, Report, Subject},
 };
 use ursa_zone_world::{
     phase::{self, Phase},
@@ -154,8 +154,7 @@ impl Leases {
             // Record the event `ProxyLost` only if the proxy was not draining. A draining proxy has shut down on purpose, possibly while
             // this control plane was down.
             if let Some(stored) = view.get(&key).filter(|stored| !in_order && Phase::of(stored) != Phase::Draining) {
-                self.events
-                    .record(Report::new(Reason::ProxyLost, Subject::from(&key), lost(stored)));
+                self.events.record(lost(stored));
             }
             ops.push(Op::delete(key));
         }
@@ -187,9 +186,9 @@ impl Leases {
     }
 }
 
-/// Builds the event message for a lost proxy. It includes the workload and address, because the
-/// Dataplane is deleted. `ursa_diagnosis::LostProxy` parses this message.
-fn lost(dataplane: &Resource) -> String {
+/// Builds the event for a lost proxy. It includes the workload and address, because the
+/// Dataplane is deleted. A global control plane before 0.5 parses the message.
+fn lost(dataplane: &Resource) -> Report {
     let workload = dataplane.label(labels::WORKLOAD).map(|workload| format!(" of workload {workload}"));
     let address = dataplane.spec["networking"]["address"]
         .as_str()
@@ -197,5 +196,10 @@ fn lost(dataplane: &Resource) -> String {
     let (workload, address) = (workload.unwrap_or_default(), address.unwrap_or_default());
     let is_ingress = dataplane.label(labels::LISTENER_ZONE_INGRESS).is_some();
     let what = if is_ingress { "zone ingress" } else { "proxy" };
-    format!("the {what}{workload}{address} ended without a drain and did not come back, so its Dataplane was removed")
+    let message = format!("the {what}{workload}{address} ended without a drain and did not come back, so its Dataplane was removed");
+    Report::new(Reason::ProxyLost, Subject::from(&dataplane.key), message).with_details(EventDetails {
+        workload: dataplane.label(labels::WORKLOAD).unwrap_or_default().to_owned(),
+        ingress: is_ingress,
+        ..EventDetails::default()
+    })
 }

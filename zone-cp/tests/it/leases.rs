@@ -151,6 +151,8 @@ async fn only_a_proxy_that_did_not_drain_is_lost() {
     assert_eq!(names(&store), ["dp-1"]);
     let lost = plane.events.try_recv().unwrap();
     assert_eq!((lost.reason.name(), lost.subject.name.as_str()), ("ProxyLost", "dp-3"));
+    let details = lost.details.unwrap();
+    assert_eq!((details.workload.as_str(), details.ingress), ("backend", false));
     assert!(
         lost.message.starts_with("the proxy of workload backend at 127.0.2.3 ended"),
         "{}",

@@ -14,13 +14,16 @@ pub(super) fn differences(facts: &Facts) -> Vec<Finding> {
         .own_clock
         .map(|error| format!("The clock of this machine is {error} that of the control plane"));
     let nodes = facts.of_nodes("clocks", |cluster| plane::clocks(cluster, ClockError::new));
-    // Report each clock once. A drifting clock causes several events. Their messages have the same text before the word " is ", so that
-    // text identifies the clock.
+    // Report each clock once. A drifting clock causes several events.
     let mut reported = BTreeMap::new();
     for event in facts.events(EVENTS) {
         let (zone, message) = (&event.subject.name, &event.message);
         let line = format!("Zone {zone}, within the last five minutes: {message}");
-        reported.entry((zone, message.split(" is ").next())).or_insert(line);
+        // A zone before 0.5 sends no details. Its messages name the clock before the word " is ".
+        let machine = event.details.as_ref().map(|details| details.machine.as_str());
+        reported
+            .entry((zone, machine.or_else(|| message.split(" is ").next())))
+            .or_insert(line);
     }
     let warning = |message| Finding::new(Verdict::Warning, message, plane::CLOCK_ADVICE);
     let of_zones = reported.into_values().map(warning);
@@ -32,6 +35,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_details_say_which_clock_an_event_is_about() {
+        let event = |machine, message| json!({"subject": {"name": "east"}, "message": message, "details": {"machine": machine}});
+        let events = [event("10.0.0.7", "a"), event("10.0.0.7", "b"), event("10.0.0.8", "c")];
+        let facts = Facts::of([(EVENTS, json!({"items": events}))].into()).unwrap();
+        let messages = differences(&facts).into_iter().filter_map(|mut finding| finding.message.pop());
+        assert_eq!(String::from_iter(messages), "ac");
+    }
 
     #[test]
     fn each_wrong_clock_is_named_once() {

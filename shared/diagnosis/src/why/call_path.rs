@@ -15,8 +15,6 @@ use super::{
 };
 use crate::hidden_zones::{self, HiddenZone};
 
-const BY_NAME: &str = "calls it by name";
-
 /// Adds text to the finding of [`Step::Outbound`] if the caller's proxy loads destinations on demand. The text says either why the proxy
 /// has already loaded the service, or that it will load the service at the first call.
 pub fn add_loading(steps: &mut [Finding], ends: &CallEndpoints, loaded: &Loaded) {
@@ -25,7 +23,7 @@ pub fn add_loading(steps: &mut [Finding], ends: &CallEndpoints, loaded: &Loaded)
         Some(item) => format!("; its proxy has the service, because {}", item.cause.text()),
         None => "; its proxy gets the service at the first call, which needs the zone's control plane".to_owned(),
     };
-    let is_by_name = |finding: &&mut Finding| finding.step == Step::Outbound && finding.message.contains(BY_NAME);
+    let is_by_name = |finding: &&mut Finding| finding.is_by_name;
     steps.iter_mut().filter(is_by_name).for_each(|finding| finding.message += &text);
 }
 
@@ -58,7 +56,10 @@ pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, f
     let lacks_list = mesh.is_some_and(|mesh| mesh::is_closed(&mesh.labels)) && names_of_callable(caller).is_none();
     let is_listed = !lacks_list && callable(caller, destinations).contains_key(&kri);
     match own {
-        _ if has_names && is_listed => Finding::ok(Step::Outbound, format!("{name} {BY_NAME}")),
+        _ if has_names && is_listed => Finding {
+            is_by_name: true,
+            ..Finding::ok(Step::Outbound, format!("{name} calls it by name"))
+        },
         Some(outbound) => {
             let address = if outbound.address.is_empty() {
                 "127.0.0.1"

@@ -109,6 +109,9 @@ pub struct Finding {
     /// Whether this failure is a server error, after which a caller may try another zone.
     #[serde(skip)]
     is_retried: bool,
+    /// Whether this finding says that the caller calls the service by name.
+    #[serde(skip)]
+    is_by_name: bool,
 }
 
 impl Finding {
@@ -121,6 +124,7 @@ impl Finding {
             example: None,
             decides: verdict == Verdict::Unknown,
             is_retried: false,
+            is_by_name: false,
         }
     }
 

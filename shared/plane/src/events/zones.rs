@@ -22,7 +22,7 @@ use ursa_model::{
 use ursa_runtime::{CancellationToken, heartbeat, throttle::Throttle};
 use ursa_state::{
     ObservedView,
-    events::{Reason, Recorder, Report, Subject},
+    events::{EventDetails, Reason, Recorder, Report, Subject},
     observed::{OBSERVED_AS_OF, subscriptions},
 };
 use ursa_sync::{ClientStatus, Deletions, Denied, ZoneAuth, deletions::GLOBAL, receiver::Wait};
@@ -185,7 +185,7 @@ pub(crate) fn watch_global(
             let clock = now.clock.filter(|_| now.connected.is_some());
             if let Some(error) = clock.filter(|_| next_clock_report.has_passed()) {
                 let message = format!("the clock of its control plane is {error} that of the global control plane");
-                recorder.record(Report::new(Reason::ClockDiffers, Subject::zone(&zone), message));
+                recorder.record(Report::new(Reason::ClockDiffers, Subject::zone(&zone), message).with_details(EventDetails::default()));
                 next_clock_report.renew(std::time::Duration::from_secs(60));
             }
             match (&now.connected, now.last_error) {

@@ -135,17 +135,9 @@ impl Writer {
                 self.told = self.told.max(report.revision.unwrap_or(0));
             }
             let event = Event {
-                id: self.newest,
-                time: report.at,
                 first: again.map_or(report.at, |recent| recent.first),
                 count: again.map_or(0, |recent| recent.count).saturating_add(report.times),
-                severity: report.severity,
-                reason: report.reason.name().to_owned(),
-                subject: report.subject,
-                zone: report.zone,
-                node,
-                revision: report.revision,
-                message: report.message,
+                ..Event::new(self.newest, node, report)
             };
             let content = serde_json::to_vec(&event).map_err(|error| Error::Damaged(error.to_string()))?;
             let size = db.size_of(content.len());

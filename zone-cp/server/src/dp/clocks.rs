@@ -12,7 +12,7 @@ use ursa_runtime::{
     serve::ConnectionInfo,
     throttle::Throttle,
 };
-use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventDetails, Reason, Recorder, Report, Subject};
 
 /// The state of [`compare`]. Clones share it.
 #[derive(Clone)]
@@ -45,9 +45,11 @@ pub(crate) async fn compare(State(clocks): State<Clocks>, request: Request, next
         && clocks.reported.pass(&machine.to_string()).is_some()
     {
         let message = format!("the clock of the machine {machine} is {error} that of its control plane");
-        clocks
-            .events
-            .record(Report::new(Reason::ClockDiffers, Subject::zone(&clocks.zone), message));
+        let report = Report::new(Reason::ClockDiffers, Subject::zone(&clocks.zone), message);
+        clocks.events.record(report.with_details(EventDetails {
+            machine: machine.to_string(),
+            ..EventDetails::default()
+        }));
     }
     response
 }
