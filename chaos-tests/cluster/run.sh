@@ -4,7 +4,7 @@
 #   run.sh PROGRAM        the compiled tests; `make kube-check` and `make test-kubernetes` call it
 #
 # In:    kubectl, helm, and a route to the addresses of Services (ClusterIP), as on a node.
-#        The cluster has the images IMAGE (localhost/ursa:0.1.0) and SIDECAR (localhost/ursa-proxy:0.1.0), and gets SHELL_IMAGE (busybox:1).
+#        The cluster has the images IMAGE (localhost/ursa:VERSION) and SIDECAR (localhost/ursa-proxy:VERSION), and gets SHELL_IMAGE (busybox:1).
 #        VALUES and ZONE_VALUES are more arguments of helm, for the global's chart and the zone's.
 #        STOP_API and START_API, if given, are commands that freeze the API server and let it go on.
 #        TEST="one two" runs the tests whose names contain one of these words. Those of a module `nightly` run only if a word contains `nightly`.

@@ -315,11 +315,11 @@ impl Version {
         // Without a control plane, print only this program's version.
         let Ok(mut client) = self.access.open() else { return Ok(()) };
         let index = client.get("/")?;
-        print(&format!(
-            "control plane {} at {}\n",
-            safe(resource::text(&index, "/version")),
-            client.address()
-        ))
+        let (reported, address) = (safe(resource::text(&index, "/version")), client.address());
+        print(&match reported.rsplit_once(".ursa.") {
+            Some((_, own)) => format!("control plane {own} at {address} ({reported} for Kuma's tools)\n"),
+            None => format!("control plane {reported} at {address}\n"),
+        })
     }
 }
 

@@ -7,7 +7,7 @@
 #        authorities are taken from this machine; SSL_CERT_FILE names other authorities.
 # Out:   OUT/ursa.tar: global-cp and zone-cp.  OUT/ursa-proxy.tar, if ENVOY is given: dataplane, zone-ingress, Envoy; and nft, ip and ursa-cni,
 #        with which a Pod is redirected.
-# Note:  PREFIX=registry.example.com/mesh/ is put in front of the names, TAG=0.1.0 behind them. Without a registry in front, a
+# Note:  PREFIX=registry.example.com/mesh/ is put in front of the names, TAG (the version) behind them. Without a registry in front, a
 #        cluster would look for them on Docker Hub, so the default is localhost/. An image runs on machines with this one's
 #        architecture, and holds no shell: glibc, and what the programs need of it.
 #        For a release, SYSTEM is the folder of ../release/system.sh: nothing is taken from this machine then. ARCH=arm64 and
@@ -17,7 +17,7 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 [ $# -ge 2 ] || { sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2; }
 programs=$1 out=$2 envoy=${3:-}
-: "${PREFIX:=localhost/}" "${TAG:=$(sed -n 's/^version = "\(.*\)"/\1/p' "$here/../../Cargo.toml" | head -1)}"
+: "${PREFIX:=localhost/}" "${TAG:=$("$here/../version.sh")}"
 # The authorities are for calls to issuers of tokens, functions and external services.
 if [ "${SYSTEM:-}" ]; then
   authorities=$SYSTEM/ca-certificates/ca-certificates.crt nft=$SYSTEM/nftables/usr/sbin/nft ip=$SYSTEM/iproute2/bin/ip

@@ -10,7 +10,7 @@ set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 out=${1:-target/kube-check}
-: "${NAMESPACE:=ursa-check-ca}" "${IMAGE:=localhost/ursa:0.1.0}" "${SIDECAR:=localhost/ursa-proxy:0.1.0}" "${SHELL_IMAGE:=busybox:1}" "${PATIENCE:=90}"
+: "${NAMESPACE:=ursa-check-ca}" "${SHELL_IMAGE:=busybox:1}" "${PATIENCE:=90}"
 source "$here/lib.sh"
 shop=$NAMESPACE-shop controller=
 

@@ -12,7 +12,7 @@ set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 out=${1:-target/kube-check}
-: "${IMAGE:=localhost/ursa:0.1.0}" "${SIDECAR:=localhost/ursa-proxy:0.1.0}" "${SHELL_IMAGE:=busybox:1}" "${PATIENCE:=120}" "${PODS:=20}"
+: "${SHELL_IMAGE:=busybox:1}" "${PATIENCE:=120}" "${PODS:=20}"
 : "${KILL_AGENT:=}" "${KILL_PODS:=}"
 NAMESPACE=ursa-system
 source "$here/lib.sh"

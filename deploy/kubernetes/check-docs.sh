@@ -4,7 +4,7 @@
 #
 #   check-docs.sh [OUT]
 #
-# In:    kubectl and helm; KUBECONFIG names a cluster without a mesh. The images are IMAGE (localhost/ursa:0.1.0), SIDECAR (localhost/ursa-proxy:0.1.0) and
+# In:    kubectl and helm; KUBECONFIG names a cluster without a mesh. The images are IMAGE (localhost/ursa:VERSION), SIDECAR (localhost/ursa-proxy:VERSION) and
 #        SHELL_IMAGE (busybox:1). VALUES="--set a=b" are for the global.
 # Out:   OUT/docs.out, what the commands print; one line for each check, and a count. Exit 0 if nothing failed.
 # Note:  it removes the namespaces ursa-system and shop (and the Service ursa-check of default), and the kinds of the mesh, first and last; KEEP=1 leaves them.
@@ -12,7 +12,7 @@ set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 out=$(realpath -m "${1:-target/kube-check-docs}")
-: "${IMAGE:=localhost/ursa:0.1.0}" "${SIDECAR:=localhost/ursa-proxy:0.1.0}" "${SHELL_IMAGE:=busybox:1}" "${VALUES:=}" "${PATIENCE:=60}"
+: "${SHELL_IMAGE:=busybox:1}" "${VALUES:=}" "${PATIENCE:=60}"
 NAMESPACE=ursa-system
 source "$here/lib.sh"
 

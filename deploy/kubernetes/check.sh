@@ -4,7 +4,7 @@
 #   check.sh CHAOS [OUT]       `make kube-check` calls it
 #
 # In:    kubectl, helm and curl; KUBECONFIG names a cluster to which Services of type LoadBalancer are reached from here, and which
-#        has the image IMAGE (localhost/ursa:0.1.0). CHAOS is the program that writes and reads meanwhile. VALUES="--set a=b" are added.
+#        has the image IMAGE (localhost/ursa:VERSION). CHAOS is the program that writes and reads meanwhile. VALUES="--set a=b" are added.
 # Out:   OUT, the page of what was written and read; one line for each check, and a count. Exit 0 if nothing failed.
 # Note:  everything is in a namespace of its own, NAMESPACE (ursa-check), which is removed first and last; KEEP=1 leaves it.
 set -euo pipefail
@@ -12,7 +12,7 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 [ $# -ge 1 ] || { sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2; }
 chaos=$1 out=${2:-target/kube-check}
-: "${NAMESPACE:=ursa-check}" "${IMAGE:=localhost/ursa:0.1.0}" "${VALUES:=}" "${PATIENCE:=180}"
+: "${NAMESPACE:=ursa-check}" "${VALUES:=}" "${PATIENCE:=180}"
 chart=$here/../charts/ursa-global
 writer=
 source "$here/lib.sh"

@@ -2,6 +2,8 @@
 passed=0 failed=0
 # SLACK=n stretches every wait on a busy machine.
 PATIENCE=$((${PATIENCE:-60} * ${SLACK:-1}))
+ursa_version=$("$(dirname "${BASH_SOURCE[0]}")/../version.sh")
+: "${IMAGE:=localhost/ursa:$ursa_version}" "${SIDECAR:=localhost/ursa-proxy:$ursa_version}"
 mkdir -p "$out"
 # shellcheck source=deploy/test-bed/at-rest.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../test-bed/at-rest.sh"

@@ -2,13 +2,13 @@
 # Joins two clusters in one mesh, as the zones east and west, for the checks that source it. Needs $out, a folder.
 #
 # In:    KUBECONFIGS="one two", kubectl, helm and curl. The clusters reach each other's Services of type LoadBalancer, and so does this machine. They
-#        have the images IMAGE (localhost/ursa:0.1.0) and SIDECAR (localhost/ursa-proxy:0.1.0), and get SHELL_IMAGE (busybox:1). VALUES="--set a=b" are
+#        have the images IMAGE (localhost/ursa:VERSION) and SIDECAR (localhost/ursa-proxy:VERSION), and get SHELL_IMAGE (busybox:1). VALUES="--set a=b" are
 #        for the global.
 # Note:  the global control plane is in the first cluster. All is in namespaces that begin with NAMESPACE (ursa-check), which are removed first and
 #        last; KEEP=1 leaves them. A cluster that has a mesh already is refused.
 read -r first second <<<"${KUBECONFIGS:-}"
 [ -n "${second:-}" ] || { sed -n '2,/^set/s/^# \{0,1\}//p' "$0"; exit 2; }
-: "${NAMESPACE:=ursa-check}" "${IMAGE:=localhost/ursa:0.1.0}" "${SIDECAR:=localhost/ursa-proxy:0.1.0}" "${SHELL_IMAGE:=busybox:1}"
+: "${NAMESPACE:=ursa-check}" "${SHELL_IMAGE:=busybox:1}"
 : "${VALUES:=}" "${PATIENCE:=90}"
 charts=$(cd "$(dirname "${BASH_SOURCE[0]}")/../charts" && pwd)
 # shellcheck source=deploy/kubernetes/lib.sh

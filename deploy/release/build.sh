@@ -11,7 +11,7 @@ set -euo pipefail
 out=$(realpath -m "$1")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 : "${ARCHES:=amd64 arm64}" "${PREFIX:=localhost/}" "${PROFILE:=release}"
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
+version=$(deploy/version.sh)
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 PROGRAMS=(ursactl global-cp zone-cp dataplane zone-ingress demo echo-workload)
 
@@ -24,7 +24,7 @@ die() { printf 'release: %s\n' "$*" >&2; exit 1; }
 .ci/prerequisites release
 [ -z "$(git status --porcelain)" ] || die "a release is made of a commit, and \`git status\` shows changes: commit or stash them"
 for chart in deploy/charts/*/Chart.yaml; do
-  [ "$(grep -cxF -e "version: $version" -e "appVersion: $version" "$chart")" = 2 ] || die "set version and appVersion in $chart to $version, as in Cargo.toml"
+  [ "$(grep -cxF -e "version: $version" -e "appVersion: $version" "$chart")" = 2 ] || die "$chart has another version than Cargo.toml: run deploy/version.sh $version"
 done
 
 # Nothing of this machine, this folder or this hour may reach a file. Source: https://reproducible-builds.org/docs/
@@ -79,7 +79,7 @@ for arch in $ARCHES; do
   cp deploy/release/demo.sh "$folder/"
   cp "$LICENCES" "$folder/LICENCES.txt"
   cp "$LICENCES" "$files/ursa-licences_$suffix.txt"
-  git archive HEAD LICENSE README.md SECURITY.md docs deploy/demo deploy/monitoring deploy/kubernetes/shop.yaml | tar -x -C "$folder"
+  git archive HEAD LICENSE CHANGELOG.md README.md SECURITY.md docs deploy/demo deploy/monitoring deploy/kubernetes/shop.yaml | tar -x -C "$folder"
   pack "ursa-programs_$suffix" "ursa-programs_$suffix.tar.gz"
   cp "$folder/bin/ursactl" "$files/ursactl_$suffix"
 

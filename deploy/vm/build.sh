@@ -5,7 +5,7 @@
 #
 # In:    PROGRAMS, the folder with the programs of Ursa; Go, and the Go module proxy once, for nfpm, which writes packages.
 # Out:   OUT/ursa-VERSION-linux-ARCH.tar.gz, whose path is the last line.
-# Note:  VERSION is that of Cargo.toml; VERSION=0.2.0~test makes another one. KINDS="deb rpm" are its packages.
+# Note:  VERSION is that of Cargo.toml; VERSION=1.2.3~test makes another one. KINDS="deb rpm" are its packages.
 #        ARCH=arm64 and STRIP=aarch64-linux-gnu-strip are for cross-built programs. With SOURCE_DATE_EPOCH, the same programs give the same bytes.
 set -euo pipefail
 [ $# = 3 ] || { sed -n '2,/^set/s/^# \{0,1\}//p' "$0"; exit 2; }
@@ -13,7 +13,7 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 programs=$1 envoy=$3
 mkdir -p "$2"
 out=$(cd "$2" && pwd)
-: "${KINDS:=deb rpm}" "${VERSION:=$(sed -n 's/^version = "\(.*\)"/\1/p' "$here/../../Cargo.toml" | head -1)}"
+: "${KINDS:=deb rpm}" "${VERSION:=$("$here/../version.sh")}"
 # The oldest C library that the package may ask for: that of RHEL 9 and Ubuntu 22.04. nfpm.yaml says it too.
 GLIBC=2.34
 

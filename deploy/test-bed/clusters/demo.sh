@@ -7,7 +7,7 @@
 #
 # In:    PROGRAMS, the folder with the programs of Ursa, echo-workload among them; what build.sh made. CHECK=1: ends by itself.
 #        KUBECONFIGS="one two" takes clusters of yours, and this machine is the third zone: all three reach each other, kubectl, helm, curl and Go are
-#        there, and the clusters have the images IMAGE (localhost/ursa:0.1.0) and SIDECAR (localhost/ursa-proxy:0.1.0), and get SHELL_IMAGE
+#        there, and the clusters have the images IMAGE (localhost/ursa:VERSION) and SIDECAR (localhost/ursa-proxy:VERSION), and get SHELL_IMAGE
 #        (busybox:1). VALUES="--set a=b" are for the global. ROUNDS=20 new Pods show how soon they are called.
 #        CLUSTERS="1 2" are the numbers of the test clusters.
 # Out:   OUT (target/demo-kubernetes): report.json, logs. Exit 0 if all was as it should be.
@@ -126,7 +126,7 @@ trap 'exit 130' INT TERM
 step "1. Two clusters and a machine, a global control plane of three nodes"
 go_for_tests -C "$HERE/../flux" build -o "$out/flux-apply" .
 [ "$KUBECONFIGS" ] || test_bed
-: "${IMAGE:=localhost/ursa:0.1.0}" "${SIDECAR:=localhost/ursa-proxy:0.1.0}" "${SHELL_IMAGE:=busybox:1}"
+: "${SHELL_IMAGE:=busybox:1}"
 read -ra clusters <<<"$KUBECONFIGS"
 [ ${#clusters[@]} = 2 ] || die "KUBECONFIGS names two files"
 export KUBECONFIG=${clusters[0]}

@@ -14,22 +14,22 @@ pub fn deploy(path: &str) -> String {
 }
 
 /// Returns the arguments of helm that set the image `value` to the one in the environment `variable`.
-fn image(value: &str, variable: &str, default: &str) -> String {
-    let image = setting(variable, default);
+fn image(value: &str, variable: &str, default_repository: &str) -> String {
+    let image = setting(variable, &format!("{default_repository}:{}", env!("CARGO_PKG_VERSION")));
     let (repository, tag) = image.rsplit_once(':').unwrap_or_else(|| panic!("{variable} has no tag"));
     format!("--set-string {value}.repository={repository},{value}.tag={tag}")
 }
 
 fn helm_install(release: &str, chart: &str, namespace: &str) -> Command {
     let helm = Command::new(&format!("helm upgrade --install {release} -n {namespace}"));
-    helm.arg(deploy(chart)).args(&image("image", "IMAGE", "localhost/ursa:0.1.0"))
+    helm.arg(deploy(chart)).args(&image("image", "IMAGE", "localhost/ursa"))
 }
 
 /// Installs or upgrades the zone's chart with more arguments of helm, and waits until the zone serves.
 pub async fn install_zone(cluster: &Cluster, release: &str, arguments: &str) {
     helm_install(release, "charts/ursa-zone", &cluster.zone_namespace)
         .args(&format!("--set controlPlane.zone={ZONE},join.existingSecret=ursa-join-{ZONE}"))
-        .args(&image("dataPlane.image", "SIDECAR", "localhost/ursa-proxy:0.1.0"))
+        .args(&image("dataPlane.image", "SIDECAR", "localhost/ursa-proxy"))
         .args(&setting("ZONE_VALUES", ""))
         .args(arguments)
         .run()

@@ -14,6 +14,7 @@ use serde_json::Value;
 mod anchors;
 mod circles;
 mod examples;
+mod versions;
 mod words;
 
 const PROGRAMS: [&str; 5] = ["ursa-global-cp", "ursa-zone-cp", "ursa-dataplane", "ursa-zone-ingress", "ursactl"];

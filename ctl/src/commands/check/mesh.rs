@@ -108,7 +108,8 @@ fn numbers(version: &str) -> Vec<u64> {
 pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
     let own = facts.get("/").map_or("", |index| text(index, "/version"));
     let zones = facts.overviews("/zones/_overview");
-    let zones: BTreeMap<&str, String> = zones.map(|(name, zone)| (name, zone.open_connection().version)).collect();
+    // A disconnected zone counts with its last version, because the global control plane may be newer.
+    let zones: BTreeMap<&str, String> = zones.map(|(name, zone)| (name, zone.connection().version)).collect();
     let is_older = |proxy: &&Value| {
         let version = &Overview::of(proxy).open_connection().version;
         let of_zone = zones.get(label(proxy, "kuma.io/zone")).map(String::as_str);

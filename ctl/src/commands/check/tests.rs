@@ -21,6 +21,21 @@ fn judged(name: &str, answers: &[(&'static str, Value)]) -> (Option<Verdict>, St
 }
 
 #[test]
+fn proxies_of_a_disconnected_zone_are_compared_with_its_last_version() {
+    let time = "2026-01-01T00:00:00Z";
+    let open = json!({"connectTime": time, "version": {"kumaDp": {"version": "0.1.0"}}});
+    let closed = json!({"connectTime": time, "disconnectTime": time, "version": {"kumaCp": {"version": "3.0.0-preview.ursa.0.1.0"}}});
+    let proxy = json!({"name": "a", "labels": {"kuma.io/zone": "east"}, "dataplaneInsight": {"subscriptions": [open]}});
+    let zone = json!({"name": "east", "zone": {}, "zoneInsight": {"subscriptions": [closed]}});
+    let responses = [
+        ("/", json!({"version": "3.0.0-preview.ursa.0.5.0"})),
+        ("/zones/_overview", json!({"items": [zone]})),
+        ("/dataplanes/_overview", json!({"items": [proxy]})),
+    ];
+    assert_eq!(judged("versions", &responses).0, Some(Verdict::Ok));
+}
+
+#[test]
 fn every_check_sees_what_it_is_for() {
     let list = |items: Value| json!({"items": items});
     let connected = |version: &str| json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z", "version": {"kumaCp": {"version": version}, "kumaDp": {"version": version}}}]});
