@@ -80,7 +80,7 @@ kubectl wait --for condition=Established crd/gateway{,classe}s.gateway.networkin
 kubectl label namespace shop pod-security.kubernetes.io/enforce=restricted >/dev/null 2>&1
 run_whole_page docs/guides/expose-services-in-kubernetes.md
 may_read_secrets() { kubectl auth can-i list secrets -n "$1" --as "system:serviceaccount:$NAMESPACE:east-zone-cp"; }
-only_in_shop() { may_read_secrets shop && refused '^no' may_read_secrets default; }
+only_in_shop() { may_read_secrets shop && refused '^no\b' may_read_secrets default; }
 check "  and the control plane reads Secrets only where the chart says" only_in_shop
 check "  and has copied the certificate" test "$(k get secrets -l ursa.io/gateway -o name | wc -l)" = 1
 # Twenty requests at once, without retries.

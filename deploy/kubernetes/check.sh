@@ -114,7 +114,8 @@ fi
 writer=
 grep -E "longest time without|without an answer" "$out/writer.log" || true
 
-k delete pod -l app.kubernetes.io/instance=ursa --wait=false >/dev/null
+# Wait until the old Pods are gone, so that none of them can answer.
+k delete pod -l app.kubernetes.io/instance=ursa --timeout "${PATIENCE}s" >/dev/null
 check "all Pods are deleted at once, and the resource is there" kept
 helm uninstall ursa -n "$NAMESPACE" --wait >/dev/null
 check "nothing runs after uninstalling" lacks . k get pods -o name

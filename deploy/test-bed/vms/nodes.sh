@@ -16,9 +16,12 @@ source "$HERE/checks.sh"
 
 # active MACHINE: the number of the active node, as this one knows it.
 active() { on "$1" curl -sf http://127.0.0.1:5680/cluster | grep -o '"leader":[0-9]*' | head -n 1 | cut -d: -f2; }
+is_active() { [ "$(active "$2")" = "$1" ]; }
 is_other() { local now; now=$(active "$2") && [ -n "$now" ] && [ "$now" != "$1" ]; }
 # takes_over NODE MACHINE: makes that node the active one. It fails while the node has no vote yet.
-takes_over() { on "$2" ursactl cluster transfer --to "$1"; [ "$(active "$2")" = "$1" ]; }
+takes_over() { on "$2" ursactl cluster transfer --to "$1"; is_active "$@"; }
+# has_members COUNT MACHINE: that machine responds, and lists so many nodes.
+has_members() { [ "$(on "$2" curl -sf http://127.0.0.1:5680/cluster | jq '.members | length')" = "$1" ]; }
 # stands_by MACHINE: its doctor finds no fault, and says that it stands by.
 stands_by() { local said; said=$(on "$1" ursactl vm doctor 2>&1); local status=$?; echo "$said"; [ "$status" = 0 ] && [[ $said == *"stands by"* ]]; }
 connected() { on "$1" curl -sf http://127.0.0.1:5680/metrics | grep -E "^xds_connected_proxies.* [1-9]"; }
@@ -57,14 +60,13 @@ bundle 1.1.0 >/dev/null
 on "$name" sh -c 'cat >/root/1.1.0.tar.gz' <"$BUNDLES/ursa-1.1.0-linux-amd64.tar.gz"
 check "the active machine is upgraded" "Version 1.1.0 runs.*exit 0" on "$name" ursactl vm upgrade /root/1.1.0.tar.gz
 
-on "$zone" ursactl cluster transfer --to 1 >"$out/transfer.log" 2>&1
+check "the first machine takes over" "exit 0" comes takes_over 1 "$zone"
 
 # 20 calls a second, until the file is gone.
 on "$second" sh -c 'touch /run/calls; while [ -e /run/calls ]; do
   curl -s -m 3 -o /dev/null -w "%{http_code}\n" http://db.svc.mesh.local:9000/; sleep 0.05; done' >"$out/calls" 2>&1 &
 calls=$!
-before=$(active "$second")
-[ "$before" = 1 ] || echo "node $before is active, so the power goes from one that stands by"
+check "the second machine follows it" "exit 0" comes is_active 1 "$second"
 KEEP=1 "$HERE/down.sh" "$zone"
 check "the first machine loses its power: another is active" "exit 0" comes is_other 1 "$second"
 now=$second
@@ -82,4 +84,4 @@ check "and stands by" "stands by for zone east.*exit 0" comes on "$zone" ursactl
 check_at_rest
 # The others know that the first machine is back a moment later.
 check "one that leaves is not waited for" "Ursa is removed.*exit 0" comes on "$third" ursactl vm uninstall --yes
-check "by the others" "exit 0" comes sh -c "! '$HERE/in.sh' $zone curl -sf http://127.0.0.1:5680/cluster | grep -q '\"id\":3'"
+check "by the others" "exit 0" comes has_members 2 "$zone"
