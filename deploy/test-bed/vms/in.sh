@@ -17,11 +17,16 @@ if [ "$place" = lan ]; then
 fi
 vm "$place"
 pid=$(init_pid) || die "$NAME is not running: up.sh $NAME"
+# The command joins the machine's cgroups, so that it counts as the machine's. With version 2, it must join before it enters their namespace.
+join='for group in /sys/fs/cgroup/*/cgroup.procs; do echo 0 >"$group"; done'
+if has_only_cgroup2; then
+  echo 0 >"$(cat "$STATE/cgroups")/init.scope/cgroup.procs"
+  join=true
+fi
 # A shell outside of the machine's processes waits for the command, and not nsenter: systemd stops all processes for a moment when a machine ends, and
 # nsenter would stop itself with its command until somebody continues it. The machine could not end before that.
-# The command joins the machine's cgroups, so that it counts as the machine's.
 exec nsenter --no-fork --target "$pid" --net --mount --pid --uts --ipc --cgroup \
   sh -c '"$@"; exit $?' sh \
   env -i -C /root HOME=/root USER=root LOGNAME=root LANG=C.UTF-8 TERM="${TERM:-dumb}" \
   PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
-  setpriv --bounding-set="$NO_CAPABILITIES" sh -c 'for group in /sys/fs/cgroup/*/cgroup.procs; do echo 0 >"$group"; done; exec "$@"' sh "$@"
+  setpriv --bounding-set="$NO_CAPABILITIES" sh -c "$join"'; exec "$@"' sh "$@"

@@ -60,10 +60,17 @@ init_pid() {
   pgrep -P "$unshare" -x systemd || return 1
 }
 
+has_only_cgroup2() { [ -e /sys/fs/cgroup/cgroup.controllers ]; }
+
 # list_cgroups: the machine's cgroups, one folder per hierarchy. They lie below those of whoever calls this, so that what
 # holds for the caller holds for the machine.
 list_cgroups() {
   local id names path
+  # Version 2 allows no limits below a cgroup that has processes, so the machine's cgroup is at the top.
+  if has_only_cgroup2; then
+    echo "/sys/fs/cgroup/vm-$NAME"
+    return
+  fi
   while IFS=: read -r id names path; do
     case $names in
       name=systemd) names=systemd ;;
