@@ -111,20 +111,32 @@ check: lint-tools envoy ## first: format, lint and test the crates that have cha
 	@$(MAKE) --no-print-directory lint-scripts lint-dependencies
 	@ENVOY_BIN="$(envoy_bin)" .ci/check
 
-nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzing, renewals, test-install, test-apps, conformance, demo-kubernetes
+# Each part is a job in .github/workflows/nightly.yml, and must end within the six hours that GitHub gives a job.
+NIGHTLY_PARTS := faults seeds programs clusters
+.PHONY: $(addprefix nightly-,$(NIGHTLY_PARTS))
+nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzing, renewals, test-install, test-apps, conformance, demo-kubernetes | PART=faults, seeds, programs or clusters
+	@$(MAKE) --no-print-directory -j1 $(addprefix nightly-,$(or $(PART),$(NIGHTLY_PARTS)))
+
+nightly-faults:
 	@$(MAKE) --no-print-directory test-long
 	@$(MAKE) --no-print-directory chaos
 	@$(MAKE) --no-print-directory together DURATION=1h
+
+nightly-seeds:
 	@$(MAKE) --no-print-directory simulate SEEDS=$(or $(SEEDS),3000)
 	@$(MAKE) --no-print-directory simulate-quiet
 	@$(MAKE) --no-print-directory fuzz DURATION=1h SEED=$(or $(SEED),$(shell date +%s))
+
+nightly-programs:
 	@$(MAKE) --no-print-directory renewals
 	@$(MAKE) --no-print-directory test-install
+	@$(MAKE) --no-print-directory test-edge
+	@$(MAKE) --no-print-directory test-apps
+
+nightly-clusters:
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=injection::nightly
 	@KUBERNETES=1.30 DUAL_STACK=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=services::
-	@$(MAKE) --no-print-directory test-edge
-	@$(MAKE) --no-print-directory test-apps
 	@$(MAKE) --no-print-directory test-gateway-api
 	@$(MAKE) --no-print-directory test-gateway-api MESH=1
 	@$(MAKE) --no-print-directory demo-kubernetes CHECK=1
@@ -217,12 +229,12 @@ bench-start: prerequisites envoy ## bench: memory, start and first calls of a re
 # PROFILE=debug for tests: minutes less to build, larger and slower.
 # The programs of a release name their commit.
 images vm-bundle: export URSA_COMMIT = $(if $(filter debug,$(PROFILE)),,$(shell git rev-parse --short=12 HEAD 2>/dev/null))
-images: envoy ## package: build container images in target/images, without a container engine | PREFIX=registry.example.com/ TAG=0.1.0 PROFILE=debug
+images: envoy ## package: build container images in target/images, without a container engine | PREFIX=registry.example.com/ TAG=test PROFILE=debug
 	$(CARGO) build --locked $(if $(filter debug,$(PROFILE)),,--release) --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	$(call static_plugin,$(if $(filter debug,$(PROFILE)),,--release))
 	@deploy/images/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/images "$(envoy_bin)"
 
-# IMAGE=registry.example.com/ursa:0.1.0 VALUES="--set storage.class=fast" KEEP=1
+# IMAGE=registry.example.com/ursa:VERSION VALUES="--set storage.class=fast" KEEP=1
 kube-check: prerequisites ## yours: install both charts in the cluster of KUBECONFIG, and test them under faults | IMAGE= SIDECAR= SHELL_IMAGE= VALUES=
 	@$(CARGO) build --locked -p ursa-chaos-tests --bin chaos
 	@$(cluster_tests)
@@ -258,7 +270,7 @@ test-gateway-api: envoy ## test: run the conformance suite of the Gateway API in
 	$(call static_plugin)
 	@deploy/test-bed/gateway-api/test.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/test-gateway-api $(if $(TEST),--run-test=$(TEST))
 
-# KUBECONFIGS="one two" IMAGE=registry.example.com/ursa:0.1.0 SIDECAR=registry.example.com/ursa-proxy:0.1.0 SHELL_IMAGE=busybox:1
+# KUBECONFIGS="one two" IMAGE=registry.example.com/ursa:VERSION SIDECAR=registry.example.com/ursa-proxy:VERSION SHELL_IMAGE=busybox:1
 demo-kubernetes: envoy ## demo: a mesh of two clusters and a machine | CHECK=1 tests it instead; KUBECONFIGS="one two" uses your clusters
 ifeq ($(KUBECONFIGS),)
 	@$(BED)/build.sh
@@ -325,7 +337,7 @@ clean: ## first: remove everything that was built or installed in this folder
 	rm -rf .env-tools
 
 # PROFILE=debug for tests, as for images.
-vm-bundle: envoy ## package: build the packages and the installer for virtual machines, in target/vm | VERSION=0.2.0 PROFILE=debug
+vm-bundle: envoy ## package: build the packages and the installer for virtual machines, in target/vm | VERSION=1.2.3~test PROFILE=debug
 	@PATH=$$PATH:/usr/local/go/bin command -v go >/dev/null || { echo "The packages need Go, which is missing: https://go.dev/doc/install"; exit 1; }
 	$(CARGO) build --locked $(if $(filter debug,$(PROFILE)),,--release) --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	@$(if $(VERSION),VERSION="$(VERSION)") deploy/vm/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/vm "$(envoy_bin)"

@@ -1,37 +1,89 @@
-# At a tag such as v0.1.0: runs `make release`, pushes the images, and publishes the files. docs/develop/release.md says how to make a release.
+# At a tag such as v1.2.3: tests, builds, signs and publishes a release. docs/develop/release.md says how to make one.
 name: release
 on:
   push:
     tags: ["v*"]
 permissions:
-  contents: write
-  packages: write
+  contents: read
 jobs:
-  release:
+  test:
+    uses: ./.github/workflows/ci.yml
+
+  # The build runs the code of dependencies, so it may neither sign nor publish. It uses no cache.
+  build:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
+    outputs:
+      version: ${{ steps.names.outputs.version }}
+      prefix: ${{ steps.names.outputs.prefix }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - name: Compare the tag with Cargo.toml
+        id: names
         run: |
-          version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
+          version=$(deploy/version.sh)
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "Cargo.toml has the version $version, so the tag must be v$version"; exit 1; }
-          echo "PREFIX=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/" >>"$GITHUB_ENV"
-      # Debian 12 has no package of a Go that is new enough.
-      - uses: actions/setup-go@v5
-        with:
-          go-version: stable
-          cache: false
+          printf '%s\n' "version=$version" "prefix=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/" >>"$GITHUB_OUTPUT"
+      - uses: ./.github/actions/prepare
+      # The container gets the runner's Go, because Debian 12 has no package that is new enough.
       - name: Build and check
+        env:
+          PREFIX: ${{ steps.names.outputs.prefix }}
         run: |
-          docker run --rm --init --env PREFIX --volume "$PWD:/ursa" --volume "$(go env GOROOT):/usr/local/go:ro" --workdir /ursa rust:1-bookworm \
+          docker run --rm --init --env PREFIX --env RUSTUP_TOOLCHAIN --volume "$PWD:/ursa" --volume "$(go env GOROOT):/usr/local/go:ro" \
+            --workdir /ursa "rust:$RUSTUP_TOOLCHAIN-bookworm" \
             sh -c 'git config --global safe.directory /ursa && .ci/prerequisites release --install && make release'
+      - uses: actions/upload-artifact@v7
+        with:
+          name: release-files
+          path: target/release-files
+          if-no-files-found: error
+          overwrite: true
+          retention-days: 7
+
+  publish:
+    needs: [test, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      attestations: write
+      contents: write
+      id-token: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v8
+        with:
+          name: release-files
+          path: files
+      - name: Sign all files
+        uses: actions/attest@v4
+        with:
+          subject-path: files/*
+      - name: Sign the files for amd64 with their bill of materials
+        uses: actions/attest@v4
+        with:
+          subject-path: |
+            files/*amd64*
+            files/*.x86_64.rpm
+          sbom-path: files/ursa-sbom_${{ needs.build.outputs.version }}_linux_amd64.cdx.json
+      - name: Sign the files for arm64 with their bill of materials
+        uses: actions/attest@v4
+        with:
+          subject-path: |
+            files/*arm64*
+            files/*.aarch64.rpm
+          sbom-path: files/ursa-sbom_${{ needs.build.outputs.version }}_linux_arm64.cdx.json
       - name: Publish
         env:
           GH_TOKEN: ${{ github.token }}
+          PREFIX: ${{ needs.build.outputs.prefix }}
         run: |
           echo "$GH_TOKEN" | sudo buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
-          sudo deploy/release/publish.sh target/release-files "$PREFIX"
-          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes target/release-files/*
+          sudo deploy/release/publish.sh files "$PREFIX"
+          gh release create "$GITHUB_REF_NAME" --verify-tag files/* \
+            --notes "The [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md) says what you gain, and what you must do."

@@ -3,7 +3,7 @@
 
   sbom.py TRIPLE ENVOY IMAGE.tar...        build.sh calls it, at the root of the repository, with VERSION and URSA_COMMIT
 
-Crates that only build or test the programs are left out. It has no time and no serial number, so two builds give the same bytes.
+Crates that only build or test the programs are left out. It has no time, and its content decides its serial number, so two builds give the same bytes.
 Source: https://cyclonedx.org/docs/1.6/json/, https://github.com/package-url/purl-spec
 """
 import email
@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tarfile
 import tomllib
+import uuid
 from urllib.parse import quote
 
 
@@ -96,6 +97,8 @@ def main(triple, binary, *images):
     listed.append({"bom-ref": "debian", "type": "operating-system", "name": "debian", "version": "12"})
     dependencies = [{"ref": "debian", "dependsOn": [purl for purl in sorted(components) if purl.startswith("pkg:deb/")]}]
     document = {"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1, "metadata": metadata, "components": listed, "dependencies": dependencies}
+    # actions/attest refuses a document without a serial number.
+    document["serialNumber"] = uuid.uuid5(uuid.NAMESPACE_URL, json.dumps(document)).urn
     print(json.dumps(document, indent=1))
 
 
