@@ -4,6 +4,8 @@ use std::fs;
 use super::{NONE, Text, root};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The commit of Kuma that Ursa is compared with.
+const KUMA_COMMIT: &str = "348b6528bc";
 
 fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap()
@@ -76,6 +78,7 @@ fn the_manual_names_commits_only_once() {
                 .map(|commit| format!("{}: {commit}", file.path.display())),
         );
     }
+    named.retain(|place| !place.ends_with(KUMA_COMMIT));
     let allowed = ["f9c3bbf", "3f52ef7", "c77d707", "8a81954"];
     assert_eq!(named, allowed.map(|commit| format!("docs/operate/upgrade.md: {commit}")));
 }
