@@ -53,6 +53,14 @@ async fn recovers(caller: &Caller) {
     wait::for_state("a call passes", async || caller.call(Call::default()).await, Outcome::is_ok).await;
 }
 
+/// Returns the frontend's counters that tell which connections broke, and whether a ping ended them.
+async fn broken_connections(clouds: &Clouds) -> String {
+    let (_, stats) = clouds.ursactl(&["inspect", "proxy", "frontend", "--type", "stats"]).await.unwrap();
+    let names = ["_timeout", "_with_active_rq", "_reset", "_connect_fail"];
+    let tells = |line: &&str| names.iter().any(|name| line.contains(name)) && !line.ends_with(": 0");
+    Vec::from_iter(stats.lines().filter(tells)).join("\n")
+}
+
 fn tunnels_of(clouds: &Clouds, ingress: &str, zone: &str) -> usize {
     let is_opened = |line: &&str| line.contains("a hidden zone has opened a tunnel") && line.contains(zone);
     clouds.log(ingress).lines().filter(is_opened).count()
@@ -109,6 +117,16 @@ async fn a_hidden_zone_gets_its_share_and_comes_back_after_faults() {
     join_all(of_west.iter().map(recovers)).await;
 }
 
+/// Delays the tunnel for longer than a ping may take on a direct path, while a quiet stream is open.
+async fn a_congested_tunnel_breaks_no_stream(clouds: &Clouds) {
+    let caller = clouds.caller(Destination::AllZones, Protocol::Grpc).await.unwrap();
+    clouds.network.set_link(&clouds.hub, &clouds.west, link(700));
+    let quiet = Call::post(Body::bytes(100)).download(Body::chunks(2, 100, Duration::from_secs(3)));
+    let outcome = caller.call(quiet).await;
+    clouds.network.set_link(&clouds.hub, &clouds.west, link(20));
+    assert!(outcome.is_ok(), "{outcome:?}\n{}", broken_connections(clouds).await);
+}
+
 #[tokio::test]
 async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() {
     let data = tempfile::tempdir().unwrap();
@@ -116,6 +134,7 @@ async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() 
     let (balancer, _nat) = hide_west(&mut clouds).await;
     let _backend = clouds.start_backend(1).await.unwrap();
     wait::until("both tunnels are open", async || tunnels_of(&clouds, "ingress-1", "west") == 2).await;
+    a_congested_tunnel_breaks_no_stream(&clouds).await;
     // Use slow downloads, because a retry cannot hide a failure once the response has begun.
     let slow = Call::post(Body::bytes(100)).download(Body::chunks(4, 100, Duration::from_millis(100)));
     let mut load = Vec::new();
@@ -145,7 +164,12 @@ async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() 
 
     let outcomes = join_all(load.into_iter().map(|calls| calls.stop())).await.concat();
     let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.is_ok()).collect();
-    assert!(failed.is_empty() && outcomes.len() > 50, "of {}: {failed:?}", outcomes.len());
+    assert!(
+        failed.is_empty() && outcomes.len() > 50,
+        "of {}: {failed:?}\n{}",
+        outcomes.len(),
+        broken_connections(&clouds).await
+    );
     for ingress in ["ingress-1", "ingress-3"] {
         let log = clouds.log(ingress);
         assert!(log.contains("drained: nobody is connected"), "{log}");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ursa_model::kind::mesh_zone_address::DRAINING;
 use ursa_policy::Backend;
 use ursa_zone_world::{
+    addresses::Distance,
     services::is_local,
     world::{MeshWorld, egress_zone},
 };
@@ -35,11 +36,19 @@ fn zones<'a>(mesh: &'a MeshWorld, to: &'a Backend<'_>) -> impl Iterator<Item = &
     remote.filter_map(|service| service.resource.zone()).chain(pinned)
 }
 
+/// Returns the distance for which the pings to a zone must allow. A hidden zone counts as far: all its calls share a tunnel, so a ping also
+/// waits for the downloads and lost packets of other callers. A late ping breaks every stream of its connection.
+fn distance(mesh: &MeshWorld, zone: &str) -> Distance {
+    match mesh.relays.relay_of(zone) {
+        Some(_) => Distance::World,
+        None => mesh.distances.get(zone).copied().unwrap_or_default(),
+    }
+}
+
 /// Sets pings and socket options for a destination that has or may get endpoints in other zones.
 /// Call it before the policies are applied, so that they can override these defaults.
 pub(super) fn set_defaults(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Cluster) {
-    let distances = zones(mesh, to).map(|zone| mesh.distances.get(zone).copied().unwrap_or_default());
-    let distance = distances.max();
+    let distance = zones(mesh, to).map(|zone| distance(mesh, zone)).max();
     let pings = match to.destination.spans_zones() {
         true => Some(failover::pings(distance.unwrap_or_default())),
         false => distance.map(|_| PINGS),
