@@ -19,13 +19,14 @@ pub const DRAINED: u8 = 100;
 pub const NOT_READY_CLUSTER: &str = "system_zone_drained";
 
 /// The fields of a zone drain that zone control planes read: how much of the drained zone's traffic is moved to other zones.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Shift {
     /// Per cent of the zone's calls that go to other zones instead, from 0 to [`DRAINED`].
     pub percent: u8,
     /// The zone's gateways that report "not ready" once the zone is fully drained, each as its mesh and workload.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[schemars(with = "Vec<[String; 2]>")]
     pub gateways: BTreeSet<(String, String)>,
 }
 

@@ -8,7 +8,8 @@ use serde::{
 };
 
 /// A non-negative duration with Go's text form. Bounded by Go's int64 of nanoseconds (about 292 years).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, schemars::JsonSchema)]
+#[schemars(with = "String", inline)]
 pub struct GoDuration(pub Duration);
 
 /// Why a string is not a valid Go duration.

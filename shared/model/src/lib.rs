@@ -29,7 +29,7 @@ pub mod relay;
 pub mod request_rules;
 pub mod resource;
 pub mod role;
-mod schema;
+pub mod schema;
 pub mod service_labels;
 pub mod share;
 pub mod sni;

@@ -14,7 +14,7 @@ pub const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
 pub const FIRST_CALL: Duration = Duration::from_secs(5);
 
 /// The services that one proxy has loaded.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Loaded {
     /// Whether the proxy loads services on demand. If not, it has all services that it may call, and `items` is empty.
@@ -23,7 +23,7 @@ pub struct Loaded {
 }
 
 /// A service that a proxy has loaded on demand, with all its ports.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct LoadedService {
     /// The service's KRI, without a section.
     pub kri: String,
@@ -31,8 +31,9 @@ pub struct LoadedService {
 }
 
 /// Why a proxy has loaded a service. If several causes apply, the one that is declared first in this enum is reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "LoadCause")]
 pub enum Cause {
     Called,
     Remembered,

@@ -17,7 +17,7 @@ use crate::{
 
 /// The key of a resource: its kind, mesh and name. The mesh is empty for kinds of global scope. Keys sort by kind and then by mesh, so a range query can list
 /// either.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(try_from = "RawKey", into = "RawKey")]
 pub struct ResourceKey {
     kind: Kind,
@@ -25,8 +25,10 @@ pub struct ResourceKey {
     name: Arc<str>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(inline)]
 struct RawKey {
+    #[schemars(with = "String")]
     kind: Kind,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     mesh: String,

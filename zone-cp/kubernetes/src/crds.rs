@@ -1,11 +1,11 @@
 //! Ursa's CRDs. `zone-cp crds` prints them, and the chart contains them. Names, scopes and short names are Kuma's (`deployments/charts/kuma/crds`),
 //! so `kubectl get mtp` works as with Kuma.
 //!
-//! The schemas only name fields and types, for `kubectl explain`. [`super::admission`] validates a spec as the REST API does, and suggests the
+//! The schemas only describe the fields, for `kubectl explain`. [`super::admission`] validates a spec as the REST API does, and suggests the
 //! nearest name for a misspelled field.
 
 use serde_json::{Value, json};
-use ursa_model::{Kind, kind::Encoding, ownership::can_be_owned};
+use ursa_model::{Kind, kind::Encoding, ownership::can_be_owned, schema::CHOICES};
 
 use super::{
     objects::{has_mesh_field, is_cluster_wide, is_custom, kinds, plural},
@@ -23,48 +23,21 @@ pub fn yaml() -> String {
         .collect()
 }
 
-/// Allows numbers as strings, as protobuf's JSON form does.
-fn allow_quotes(schema: &mut Value) {
-    if schema["type"] == "integer" {
-        *schema = json!({"x-kubernetes-int-or-string": true});
-    } else if let Some(parts) = schema.as_object_mut() {
-        parts.values_mut().filter(|part| part.is_object()).for_each(allow_quotes);
+/// Removes the keywords that Kubernetes does not know from a schema. With `is_proto`, it allows numbers as strings, as protobuf's JSON
+/// form does.
+fn adapt(schema: &mut Value, is_proto: bool) {
+    let Some(keywords) = schema.as_object_mut() else { return };
+    keywords.remove(CHOICES);
+    keywords.remove("format");
+    if is_proto && keywords.get("type").is_some_and(|kind| kind == "integer") {
+        keywords.remove("type");
+        keywords.insert("x-kubernetes-int-or-string".to_owned(), true.into());
     }
-}
-
-/// Descriptions of the fields that mean the same in all policies.
-const FIELDS: [(&str, &str); 10] = [
-    (
-        "targetRef",
-        "What this applies to: the whole mesh, proxies by their labels, or a destination",
-    ),
-    ("to", "Settings for the calls that the selected proxies make, by destination"),
-    ("rules", "The rules, each with its settings in `default`"),
-    ("default", "The settings. Those of a more specific policy override them"),
-    ("matches", "The conditions of a rule. One of them must hold"),
-    (
-        "labels",
-        "Selects the resources that have all these labels, such as kuma.io/display-name",
-    ),
-    ("sectionName", "The name of one port. Without it, all ports are meant"),
-    ("backendRefs", "Where the calls go, by weight"),
-    (
-        "spiffeID",
-        "The identity of the caller, such as spiffe://default.east.mesh.local/ns/shop/sa/web",
-    ),
-    ("allow", "The callers that may call"),
-];
-
-/// Adds the descriptions of [`FIELDS`] to a policy's schema.
-fn describe(schema: &mut Value) {
-    if let Some(items) = schema.get_mut("items") {
-        describe(items);
-    }
-    for (name, field) in schema.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
-        if let Some((_, text)) = FIELDS.iter().find(|(known, _)| known == name) {
-            field["description"] = (*text).into();
+    for (keyword, part) in keywords {
+        match part {
+            Value::Object(fields) if keyword == "properties" => fields.values_mut().for_each(|field| adapt(field, is_proto)),
+            part => adapt(part, is_proto),
         }
-        describe(field);
     }
 }
 
@@ -93,12 +66,7 @@ fn definition(kind: Kind) -> Value {
     let (about, plural) = (kind.descriptor(), plural(kind));
     let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let mut spec = kind.schema();
-    if matches!(about.encoding, Encoding::Proto(_)) {
-        allow_quotes(&mut spec);
-    }
-    if about.policy.is_some() {
-        describe(&mut spec);
-    }
+    adapt(&mut spec, matches!(about.encoding, Encoding::Proto(_)));
     let mut properties = json!({"spec": spec});
     if about.has_status || can_be_owned(kind) {
         properties["status"] = any.clone();
@@ -172,6 +140,14 @@ mod tests {
             Vec::from_iter(policies.filter(|name| !roles.contains(&format!("\"{name}\"")))),
             [""; 0]
         );
+    }
+
+    /// `kubectl apply` copies an object into an annotation, and the annotations of an object are limited to 256 KiB.
+    #[test]
+    fn every_definition_fits_into_an_annotation() {
+        for kind in kinds() {
+            assert!(definition(kind).to_string().len() < 200 * 1024, "{kind}");
+        }
     }
 
     #[test]

@@ -19,8 +19,10 @@ const MAX_ITEMS: usize = 256;
 const EVERY_MESH: &str = "*";
 const WORKLOAD: &str = "kuma.io/workload";
 
+/// A set of permissions for the REST API. An AccessRoleBinding gives it to users and groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessRole {
+    /// The permissions. Anything that no rule allows is denied.
     #[serde(default)]
     pub rules: Vec<Rule>,
 }
@@ -37,6 +39,7 @@ pub struct Rule {
     /// Restricts the rule to the resources in this mesh. `*` means any mesh.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub mesh: String,
+    /// The actions that the rule allows.
     pub access: Vec<Access>,
     /// Conditions, of which at least one must be met. Empty means no condition.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -97,11 +100,13 @@ pub struct Condition {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Destination {
+    /// The destinations that the policy may name in `to`.
     pub target_ref: TargetRef,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenCondition {
+    /// The tags that the token must have.
     #[serde(default)]
     pub tags: Vec<Tag>,
 }
@@ -110,11 +115,14 @@ pub struct TokenCondition {
 pub struct Tag {
     /// The tag's name. `kuma.io/workload` stands for the token's workload.
     pub name: String,
+    /// The tag's value.
     pub value: String,
 }
 
+/// Gives AccessRoles to users and groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessRoleBinding {
+    /// The users and groups that get the roles.
     #[serde(default)]
     pub subjects: Vec<Subject>,
     /// Names of AccessRoles.
@@ -124,8 +132,10 @@ pub struct AccessRoleBinding {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subject {
+    /// Whether `name` is a user or a group.
     #[serde(rename = "type")]
     pub kind: SubjectKind,
+    /// The name of the user or group, as in the user's token.
     pub name: String,
 }
 

@@ -14,11 +14,13 @@ use crate::{labels::is_label_value, validate::Violations};
 /// Label on the Secrets of a CA. Its value is the id of the rotation that created the CA.
 pub const LABEL: &str = "ursa.io/ca-rotation";
 
+/// The progress of replacing the generated CAs of a MeshIdentity. `ursactl ca rotate` creates it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CaRotation {
     /// The unique id of this rotation.
     pub id: String,
+    /// The current step of the rotation.
     pub step: Step,
     /// The zones that must issue certificates with their new CA. Each value is the fingerprint of the zone's new root, which all proxies trust.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -31,7 +33,8 @@ pub struct CaRotation {
     pub ignore_offline_proxies: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "RotationStep")]
 pub enum Step {
     /// Each zone makes a new CA, and adds its root to its MeshTrust.
     #[default]

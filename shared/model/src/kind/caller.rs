@@ -14,16 +14,20 @@ pub const MAX_SPIFFE_ID: usize = 2048;
 /// Matches callers by SPIFFE ID and SNI. All fields that are set must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Match {
+    /// Matches the identity in the caller's certificate.
     #[serde(rename = "spiffeID", default, skip_serializing_if = "Option::is_none")]
     pub spiffe_id: Option<SpiffeIdMatch>,
+    /// Matches the server name (SNI) that the caller requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sni: Option<SniMatch>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SpiffeIdMatch {
+    /// How `value` is compared with the caller's SPIFFE ID.
     #[serde(rename = "type")]
     pub kind: SpiffeIdMatchType,
+    /// A SPIFFE ID or its prefix, such as `spiffe://default.east.mesh.local/ns/shop/sa/web`.
     pub value: String,
 }
 
@@ -36,8 +40,10 @@ pub enum SpiffeIdMatchType {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SniMatch {
+    /// How `value` is compared with the SNI.
     #[serde(rename = "type")]
     pub kind: SniMatchType,
+    /// The server name.
     pub value: String,
 }
 
@@ -52,6 +58,7 @@ pub struct Rule<C> {
     /// The callers that the rule applies to. Absent or empty means all traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub matches: Vec<Match>,
+    /// The settings for these callers. A more specific policy overrides them field by field.
     #[serde(default)]
     pub default: C,
 }

@@ -13,8 +13,10 @@ use crate::{
 /// An extension point for programs built on Kuma. Its effect in Ursa depends on the resource kind that contains it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extension {
+    /// The name of the extension.
     #[serde(rename = "type", default)]
     pub kind: String,
+    /// The extension's own configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<Value>,
 }
@@ -90,9 +92,12 @@ pub const DESTINATIONS_AND_ROUTES: [TargetKind; 5] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetRef {
+    /// The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
     pub kind: TargetKind,
+    /// Selects the resources that have all these labels. The label `kuma.io/display-name` selects by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub labels: Option<Labels>,
+    /// The name of one port or listener. Absent means all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub section_name: Option<String>,
     /// Limits the policy to these types of proxy. Empty means all proxies. Only Kuma 2 writes this field, for a gateway policy of its default mesh.
@@ -112,7 +117,9 @@ pub enum ProxyType {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetItem<C> {
+    /// The destinations that the settings apply to. `kind: Mesh` means all traffic.
     pub target_ref: TargetRef,
+    /// The settings for this traffic. A more specific policy overrides them field by field.
     #[serde(default)]
     pub default: C,
 }
@@ -210,14 +217,19 @@ pub fn validate_len<T>(at: &str, list: &[T], max: usize, out: &mut Violations) {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SecureDataSource {
+    /// Where the value comes from. Set the corresponding field too.
     #[serde(rename = "type")]
     pub kind: DataSourceKind,
+    /// Reads the value from a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<FileSource>,
+    /// Reads the value from a Secret of the same mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<SecretRef>,
+    /// Reads the value from an environment variable of the zone control plane.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env_var: Option<EnvSource>,
+    /// Holds the value itself. Everybody who may read the resource sees it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub insecure_inline: Option<InlineSource>,
 }
@@ -232,22 +244,27 @@ pub enum DataSourceKind {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSource {
+    /// The file's path on the machine of each zone control plane.
     pub path: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRef {
+    /// Must be `Secret`.
     pub kind: String,
+    /// The name of the Secret.
     pub name: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnvSource {
+    /// The name of the environment variable.
     pub name: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InlineSource {
+    /// The value, as plain text.
     pub value: String,
 }
 

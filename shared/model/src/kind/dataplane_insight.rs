@@ -9,10 +9,13 @@ use serde_json::Value;
 use super::{Spec, common::validate_len};
 use crate::validate::Violations;
 
+/// The state of a proxy's connection to its zone control plane.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DataplaneInsight {
+    /// The proxy's recent connections, with their times, versions and xDS counters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subscriptions: Vec<Subscription>,
+    /// The proxy's certificate, and the CAs that it trusts.
     #[serde(rename = "mTLS", default, skip_serializing_if = "Option::is_none")]
     pub mtls: Option<Mtls>,
     /// The metadata that the proxy's Envoy sends in its xDS `node` field.
@@ -20,7 +23,9 @@ pub struct DataplaneInsight {
     pub metadata: Option<Value>,
     #[serde(rename = "openTelemetry", default, skip_serializing_if = "Option::is_none")]
     pub open_telemetry: Option<Value>,
-    /// Set while the connected proxy has not run its newest configuration for longer than [`BEHIND_AFTER`].
+    /// Set while the connected proxy is late in running its newest configuration.
+    ///
+    /// It is late after [`BEHIND_AFTER`].
     #[serde(rename = "ursaBehind", default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<Behind>,
 }
@@ -40,7 +45,7 @@ pub struct Behind {
 }
 
 /// Why a proxy does not run its newest configuration.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum LagCause {
     /// Envoy has rejected a part of the configuration.

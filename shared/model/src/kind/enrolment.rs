@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::Spec;
 use crate::{Timestamp, validate::Violations};
 
+/// The record of an enrolment token, with which a machine joins as a zone or a workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Enrolment {
+    /// Whether the machine joins as a zone or as a workload.
     pub purpose: Purpose,
     /// The name of the zone or workload.
     pub name: String,
@@ -37,7 +39,7 @@ pub struct Enrolment {
 /// Maximum number of machines that join with one token.
 pub const MAX_MACHINES: u32 = 10_000;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Purpose {
     #[default]

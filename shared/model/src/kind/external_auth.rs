@@ -26,7 +26,9 @@ const MAX_PATH: usize = 1024;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ExternalAuth {
+    /// The authorization service. The reference must match only one service.
     pub backend_ref: BackendRef,
+    /// How the proxy asks the authorization service.
     pub protocol: AuthProtocol,
     /// Timeout for the authorization service's response. Default: 2s.
     #[serde(default, skip_serializing_if = "Option::is_none")]

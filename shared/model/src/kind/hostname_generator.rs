@@ -12,6 +12,7 @@ use crate::{
     validate::Violations,
 };
 
+/// Generates the DNS names by which applications call services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostnameGenerator {
     #[serde(default)]
@@ -20,6 +21,7 @@ pub struct HostnameGenerator {
     /// .Namespace }}`, `{{ .Mesh }}`, `{{ .Zone }}` and `{{ label "key" }}`.
     #[serde(default)]
     pub template: String,
+    /// An extension of Kuma. It has no effect in Ursa.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extension: Option<Extension>,
 }
@@ -32,10 +34,13 @@ const VARIABLES: [&str; 5] = ["Name", "DisplayName", "Namespace", "Mesh", "Zone"
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Selector {
+    /// The MeshServices that get a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_service: Option<LabelSelector>,
+    /// The MeshExternalServices that get a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_external_service: Option<LabelSelector>,
+    /// The MeshMultiZoneServices that get a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_multi_zone_service: Option<LabelSelector>,
 }

@@ -40,9 +40,11 @@ pub fn is_closed(labels: &Labels) -> bool {
     labels.get(OUTBOUND).is_some_and(|value| value != "open")
 }
 
+/// A set of services that trust each other. Policies and proxies belong to one mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mesh {
+    /// The kinds of initial policies that a new mesh does not get, such as `MeshRetry`. `*` skips all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skip_creating_initial_policies: Vec<String>,
 }

@@ -15,12 +15,14 @@ use crate::{log_format, validate::Violations};
 /// Maximum number of backends, fields or attributes in one list.
 const MAX_LIST: usize = 256;
 
+/// Logs each request when it ends. For protocols other than HTTP, it logs each connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshAccessLog {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The logs of outbound traffic, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
     /// The logging rules for inbound traffic. Each rule logs independently: traffic that matches several rules is logged several times.
@@ -31,6 +33,7 @@ pub struct MeshAccessLog {
 /// The log backends. An empty list disables logging.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
+    /// Where the proxy writes its log. An empty list disables logging.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backends: Option<Vec<Backend>>,
 }
@@ -46,12 +49,16 @@ pub enum BackendType {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
+    /// The type of destination.
     #[serde(rename = "type")]
     pub kind: BackendType,
+    /// In Kuma, sends the log to a TCP server. Ursa does not support it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<TcpBackend>,
+    /// Writes the log to a file, such as `/dev/stdout`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<FileBackend>,
+    /// Sends the log to an OpenTelemetry collector, over gRPC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_telemetry: Option<OtelBackend>,
 }
@@ -60,6 +67,7 @@ pub struct Backend {
 pub struct TcpBackend {
     /// Host and port.
     pub address: String,
+    /// The format of an entry. Default: a line in Kuma's format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<Format>,
 }
@@ -68,6 +76,7 @@ pub struct TcpBackend {
 pub struct FileBackend {
     /// A path on the proxy's machine.
     pub path: String,
+    /// The format of an entry. Default: a line in Kuma's format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<Format>,
 }
@@ -77,6 +86,7 @@ pub struct FileBackend {
 pub struct OtelBackend {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend_ref: Option<BackendRef>,
+    /// The attributes of each log record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attributes: Option<Vec<Field>>,
     /// The body of the log record: a string, or an OpenTelemetry `AnyValue` in JSON form.
@@ -93,10 +103,13 @@ pub enum FormatType {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Format {
+    /// Whether an entry is a line of text or a JSON object.
     #[serde(rename = "type")]
     pub kind: FormatType,
+    /// The template of a line, with command operators such as `%START_TIME%`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plain: Option<String>,
+    /// The fields of the JSON object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub json: Option<Vec<Field>>,
     /// Omits empty values, instead of writing `-` for them.
@@ -107,7 +120,9 @@ pub struct Format {
 /// A field of a JSON log line, or an OpenTelemetry attribute. The value may contain command operators such as `%START_TIME%`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Field {
+    /// The name of the field or attribute.
     pub key: String,
+    /// The value, which may contain command operators such as `%RESPONSE_CODE%`.
     pub value: String,
 }
 

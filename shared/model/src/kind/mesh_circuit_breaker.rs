@@ -10,14 +10,17 @@ use super::{
 };
 use crate::{duration::GoDuration, validate::Violations};
 
+/// Limits concurrent connections and requests, and ejects failing endpoints for a while.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshCircuitBreaker {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The settings for outbound traffic, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
+    /// The settings for inbound traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule>,
     /// The settings for inbound traffic in Kuma 2's format. Kuma 3 uses `rules` instead.
@@ -28,6 +31,7 @@ pub struct MeshCircuitBreaker {
 /// A rule that applies to all inbound traffic. Unlike the rules of some other policies, it has no `matches` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
+    /// The settings, for all callers of an instance together.
     #[serde(default)]
     pub default: Conf,
 }
@@ -37,22 +41,28 @@ pub struct Rule {
 pub struct Conf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_limits: Option<ConnectionLimits>,
+    /// Ejects endpoints whose calls fail: they get no calls for a while.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlier_detection: Option<OutlierDetection>,
 }
 
-/// Connection and request limits. Each proxy applies them to each upstream cluster separately. An absent limit has Envoy's default value.
+/// Connection and request limits. Each proxy applies them to each upstream cluster separately.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConnectionLimits {
+    /// Maximum number of open connections. Default 1,000,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_connections: Option<u32>,
+    /// Maximum number of connection pools.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_connection_pools: Option<u32>,
+    /// Maximum number of requests that wait for a connection. Default 1,000,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_pending_requests: Option<u32>,
+    /// Maximum number of concurrent retries. It replaces the retry budget.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_retries: Option<u32>,
+    /// Maximum number of concurrent requests. Default 1,000,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_requests: Option<u32>,
 }
@@ -60,15 +70,19 @@ pub struct ConnectionLimits {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OutlierDetection {
+    /// Turns outlier detection off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
+    /// The interval at which the proxy evaluates the endpoints, and ends ejections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval: Option<GoDuration>,
+    /// How long an ejection lasts. It is multiplied by the number of the endpoint's consecutive ejections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_ejection_time: Option<GoDuration>,
     /// Maximum percentage of endpoints that may be ejected, 0..=100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_ejection_percent: Option<u32>,
+    /// Counts failed connections, resets and timeouts separately from error responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_external_and_local_errors: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,20 +96,26 @@ pub struct OutlierDetection {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Detectors {
+    /// Ejects an endpoint after consecutive failures, such as 5xx responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_failures: Option<Consecutive>,
+    /// Ejects an endpoint after consecutive responses with status 502, 503 or 504.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway_failures: Option<Consecutive>,
+    /// Ejects an endpoint after consecutive failed connections, resets or timeouts. It needs `splitExternalAndLocalErrors`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_origin_failures: Option<Consecutive>,
+    /// Ejects an endpoint whose success rate is far below that of the others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub success_rate: Option<SuccessRate>,
+    /// Ejects an endpoint whose share of failed requests reaches a threshold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_percentage: Option<FailurePercentage>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consecutive {
+    /// The number of consecutive failures that ejects an endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consecutive: Option<u32>,
 }
@@ -103,8 +123,10 @@ pub struct Consecutive {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SuccessRate {
+    /// The detector works only if this many endpoints reach `requestVolume`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minimum_hosts: Option<u32>,
+    /// An endpoint is evaluated only if it got this many requests in one interval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_volume: Option<u32>,
     /// An endpoint is ejected if its success rate is this many standard deviations below the mean. Must be greater than 0.
@@ -115,8 +137,10 @@ pub struct SuccessRate {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FailurePercentage {
+    /// The detector works only if this many endpoints reach `requestVolume`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minimum_hosts: Option<u32>,
+    /// An endpoint is evaluated only if it got this many requests in one interval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_volume: Option<u32>,
     /// The percentage of failed requests at which an endpoint is ejected, 0..=100.

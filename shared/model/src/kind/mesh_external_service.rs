@@ -26,12 +26,15 @@ const MAX_NAME: usize = 255;
 /// Label of a MeshExternalService. Its value is a zone name: calls from all zones then leave the mesh through that zone's egress.
 pub const EGRESS_ZONE: &str = "ursa.io/egress-zone";
 
+/// A server outside the mesh, which applications call like a mesh service, through the zone's egress.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MeshExternalService {
     #[serde(rename = "match")]
     pub matching: Match,
+    /// Calls a cloud function. `type` is `AWSLambda`, `GoogleCloudRun` or `AzureFunctions`. `config` has its `url` and `credentials`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extension: Option<Extension>,
+    /// The addresses of the server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<Endpoint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -41,9 +44,12 @@ pub struct MeshExternalService {
 /// The port and protocol that applications call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Match {
+    /// How the service gets its names.
     #[serde(rename = "type", default)]
     pub kind: MatchType,
+    /// The port that applications call.
     pub port: u32,
+    /// The protocol that applications use: `tcp`, `http`, `http2` or `grpc`.
     #[serde(default = "tcp")]
     pub protocol: String,
 }
@@ -64,6 +70,7 @@ pub enum MatchType {
 pub struct Endpoint {
     /// IP address or DNS name.
     pub address: String,
+    /// The server's port.
     pub port: u32,
     /// Endpoints with the lowest number are used first. Default 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,20 +82,26 @@ pub struct Endpoint {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
+    /// Whether the egress connects to the server with TLS.
     #[serde(default)]
     pub enabled: bool,
+    /// The allowed TLS versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
+    /// Allows the server to renegotiate the TLS session.
     #[serde(default)]
     pub allow_renegotiation: bool,
+    /// How the egress and the server authenticate each other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verification: Option<Verification>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
+    /// The oldest allowed TLS version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min: Option<TlsVersion>,
+    /// The newest allowed TLS version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<TlsVersion>,
 }
@@ -122,19 +135,23 @@ pub enum TlsVersion {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Verification {
+    /// What the egress checks in the server's certificate. By default it checks the CA and the name. `SkipSAN` does not check the name.
+    /// `SkipCA` and `SkipAll` check nothing.
     #[serde(default)]
     pub mode: VerificationMode,
     /// The server name that is sent as SNI, and expected in the server's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
-    /// Names that the certificate may have instead of `server_name`.
+    /// Names that the certificate may have instead of `serverName`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subject_alt_names: Vec<SanMatch>,
     /// The CA that verifies the server's certificate. If absent, the system CAs of the egress machine are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_cert: Option<SecureDataSource>,
+    /// The certificate that the egress presents to the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_cert: Option<SecureDataSource>,
+    /// The private key of `clientCert`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_key: Option<SecureDataSource>,
 }
@@ -153,8 +170,10 @@ pub enum VerificationMode {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SanMatch {
+    /// How `value` is compared with the certificate's names. Default: `Exact`.
     #[serde(rename = "type", default)]
     pub kind: SanMatchType,
+    /// The name, or its prefix.
     pub value: String,
 }
 

@@ -15,14 +15,17 @@ use crate::{duration::GoDuration, validate::Violations};
 /// Maximum number of faults in one list. Each fault adds a filter to the proxy.
 pub const MAX_FAULTS: usize = 4;
 
+/// Makes inbound requests fail, wait or arrive slowly, to test their callers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshFaultInjection {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// Has no effect, because the called proxies inject the faults. Use `rules`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
+    /// The faults of inbound requests, by caller.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
 }
@@ -58,6 +61,7 @@ pub struct Abort {
 /// Delays the request before the application receives it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delay {
+    /// How long the request waits.
     pub value: GoDuration,
     /// Percentage of requests to delay, 0..=100.
     pub percentage: IntOrString,
@@ -66,7 +70,7 @@ pub struct Delay {
 /// Limits the bandwidth of the response body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResponseBandwidth {
-    /// The bandwidth limit, such as `10kbps`. See [`Self::kibibytes`].
+    /// The bandwidth limit, such as `10kbps`. The unit `kbps` means KiB per second. The others are `Mbps` and `Gbps`.
     pub limit: String,
     /// Percentage of requests to throttle, 0..=100.
     pub percentage: IntOrString,

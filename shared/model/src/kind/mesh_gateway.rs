@@ -32,6 +32,7 @@ const MAX_UPGRADES: usize = 32;
 /// it from the route's age.
 pub const ROUTE_ORDER: &str = "ursa.io/route-order";
 
+/// Makes the proxies of a workload accept requests from outside the mesh. MeshHTTPRoutes and MeshTCPRoutes say where they go.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshGateway {
@@ -44,6 +45,7 @@ pub struct MeshGateway {
     pub all_addresses: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpOptions>,
+    /// The ports and host names at which the gateway accepts clients.
     #[serde(default)]
     pub listeners: Vec<Listener>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -99,6 +101,7 @@ impl HttpOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClientAddress {
+    /// The source of the client's address. Default: `Connection`.
     pub from: AddressSource,
     /// With `XForwardedFor`: the number of proxies in front of the gateway that append to that header. Default 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -117,11 +120,14 @@ pub enum AddressSource {
 pub struct Listener {
     /// Routes and policies select the listener by this name, as `sectionName`.
     pub name: String,
+    /// The port to listen on.
     pub port: u32,
+    /// The protocol that clients use.
     pub protocol: Protocol,
     /// The listener's host name, or a wildcard such as `*.example.com`. If absent, the listener serves all hosts that no other listener on the port serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
+    /// The settings with which the gateway terminates TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
     /// Also accept HTTP/3, at the UDP port of the same number.
@@ -149,10 +155,12 @@ pub struct Tls {
 /// and `sectionName`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayBackend {
+    /// Routes select the group by this name, as `sectionName`.
     pub name: String,
     /// Whether the servers use HTTP/2, as gRPC servers do. Default: HTTP/1.1.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub http2: bool,
+    /// The servers of the group.
     #[serde(default)]
     pub endpoints: Vec<Endpoint>,
 }
@@ -161,6 +169,7 @@ pub struct GatewayBackend {
 pub struct Endpoint {
     /// IP address or DNS name.
     pub address: String,
+    /// The server's port.
     pub port: u32,
     /// If the server has a sidecar, the name of the sidecar's Dataplane. The gateway uses mutual TLS if that sidecar has an identity and an
     /// inbound on this port.

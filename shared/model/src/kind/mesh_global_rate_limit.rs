@@ -20,18 +20,21 @@ const LONGEST_INTERVAL: Duration = Duration::from_secs(31 * 24 * 3600);
 /// The HTTP status that Envoy returns for a request that exceeds the limit.
 const STATUS: u32 = 429;
 
+/// Limits the requests that a service accepts in all zones together. All selected proxies share one count.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshGlobalRateLimit {
     /// The proxies that the policy applies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The limits of inbound requests. A caller that a rule names has a separate count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
+    /// The limit of HTTP and gRPC requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<Http>,
     /// Whether requests above the rate are rejected or only counted. Default: `Limit`, which rejects them.
@@ -42,8 +45,10 @@ pub struct Conf {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Http {
+    /// Exempts the selected proxies from the limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
+    /// The allowed rate of requests. The interval can be 1 s to 31 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_rate: Option<Rate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,6 +58,7 @@ pub struct Http {
 /// The response to a request that exceeds the limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnRateLimit {
+    /// The status of the response. Default 429.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -17,12 +17,14 @@ const MAX_LIST: usize = 64;
 /// Maximum length of a string in the configuration, in bytes.
 const MAX_TEXT: usize = 1024;
 
+/// Makes callers check the endpoints of a service, and stop calling unhealthy ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshHealthCheck {
     /// The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The checks, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
 }
@@ -58,6 +60,7 @@ pub struct Conf {
     /// A file on the caller's machine for health check events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_log_path: Option<String>,
+    /// Logs every failed check to `eventLogPath`, not only the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub always_log_health_check_failures: Option<bool>,
     /// The check interval that is used until the proxy has sent its first request to the service. Default 1 min.
@@ -65,8 +68,10 @@ pub struct Conf {
     pub no_traffic_interval: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<Tcp>,
+    /// The check of an HTTP port. A MeshTrafficPermission must allow the caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<Http>,
+    /// The check of a gRPC port, by gRPC's health checking protocol.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grpc: Option<Grpc>,
     /// Whether checks reuse their connection. Default true.
@@ -77,6 +82,7 @@ pub struct Conf {
 /// A TCP health check. If `receive` is not set, the check passes as soon as the connection succeeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tcp {
+    /// Turns the TCP check off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
     /// The payload to send, in base64.
@@ -90,11 +96,13 @@ pub struct Tcp {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Http {
+    /// Checks the port by `tcp` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
     /// The path to request. Default `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
+    /// Headers for the check's request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_headers_to_add: Option<AddedHeaders>,
     /// The statuses that count as healthy. Default: only 200.
@@ -105,11 +113,13 @@ pub struct Http {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Grpc {
+    /// Checks the port by `tcp` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
     /// The service name to send in `grpc.health.v1.HealthCheckRequest`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_name: Option<String>,
+    /// The `:authority` header of the check's request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,
 }

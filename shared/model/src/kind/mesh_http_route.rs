@@ -27,12 +27,14 @@ pub const UNRESOLVED: &str = "ursa.io/unresolved";
 /// Value of [`UNRESOLVED`] when no rule of an HTTPRoute matches the request.
 pub const NO_MATCHING_RULE: &str = "NoMatchingRule";
 
+/// Sends HTTP requests to backends by path, method, headers, query or weight. It can also change, redirect and mirror them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshHTTPRoute {
     /// The proxies whose outbound requests the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The routes, by the destination that was called.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<To>,
 }
@@ -45,6 +47,7 @@ pub struct To {
     /// The host names that the rules apply to. Only for gateways. Empty means all hosts of the gateway's listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hostnames: Vec<String>,
+    /// The routing rules.
     #[serde(default)]
     pub rules: Vec<Rule>,
 }
@@ -80,19 +83,25 @@ pub fn hash_matches(matches: &[Match]) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Match {
+    /// Matches the path of the request, without its query.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathMatch>,
+    /// Matches the method of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<Method>,
+    /// Conditions on query parameters. All must match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub query_params: Option<Vec<QueryParamMatch>>,
+    /// Conditions on headers. All must match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headers: Option<Vec<HeaderMatch>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PathMatch {
+    /// The path, its prefix, or a regular expression in RE2 syntax.
     pub value: String,
+    /// How `value` is compared with the path.
     #[serde(rename = "type")]
     pub kind: PathMatchType,
 }
@@ -139,9 +148,12 @@ impl Method {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct QueryParamMatch {
+    /// How `value` is compared with the parameter.
     #[serde(rename = "type")]
     pub kind: QueryParamMatchType,
+    /// The name of the query parameter.
     pub name: String,
+    /// The value, or a regular expression in RE2 syntax.
     pub value: String,
 }
 
@@ -154,9 +166,12 @@ pub enum QueryParamMatchType {
 /// A condition on one header. The name is in lower case. If several conditions name the same header, only the first applies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HeaderMatch {
+    /// How the header is matched. Default: `Exact`.
     #[serde(rename = "type", default)]
     pub kind: HeaderMatchType,
+    /// The name of the header, in lower case.
     pub name: String,
+    /// The value, its prefix, or a regular expression in RE2 syntax. Omit it for `Present` and `Absent`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub value: String,
 }
@@ -176,6 +191,7 @@ pub enum HeaderMatchType {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RuleConf {
+    /// Changes to the matching requests and their responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filters: Option<Vec<Filter>>,
     /// Where the requests go. If absent or empty, they go to the service that was called.
@@ -196,24 +212,32 @@ impl RuleConf {
     }
 }
 
-/// A filter that changes requests or responses. Only the field that corresponds to `kind` is set.
+/// A filter that changes requests or responses. Only the field that corresponds to `type` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Filter {
+    /// The type of filter.
     #[serde(rename = "type")]
     pub kind: FilterType,
+    /// Changes the headers of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_header_modifier: Option<HeaderModifier>,
+    /// Changes the headers of the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub response_header_modifier: Option<HeaderModifier>,
+    /// Responds with a redirect, instead of calling a backend.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_redirect: Option<RequestRedirect>,
+    /// Changes the host or path that the backend gets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url_rewrite: Option<UrlRewrite>,
+    /// Sends a copy of the request to another service, and ignores its response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_mirror: Option<RequestMirror>,
+    /// Allows browsers to call from other origins (CORS). Only for gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cors: Option<cors::Cors>,
+    /// Asks a service whether each request may pass. Only for gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_auth: Option<ExternalAuth>,
 }
@@ -236,29 +260,38 @@ pub enum FilterType {
 /// Changes to the headers of a request or response. A header name may appear only once across `set`, `add` and `remove`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderModifier {
+    /// Headers that replace those of the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set: Option<Vec<HeaderValue>>,
+    /// Headers that are added beside those of the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub add: Option<Vec<HeaderValue>>,
+    /// The names of the headers to remove.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remove: Option<Vec<String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderValue {
+    /// The name of the header.
     pub name: String,
+    /// The value of the header.
     pub value: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RequestRedirect {
+    /// The scheme of the new URL. Default: that of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheme: Option<Scheme>,
+    /// The host of the new URL. Default: that of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
+    /// The path of the new URL. Default: that of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathRewrite>,
+    /// The port of the new URL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
     /// The status of the redirect: 301, 302, 303, 307 or 308.
@@ -286,15 +319,18 @@ impl Scheme {
     }
 }
 
-/// A rewrite of the request path. Only the field that corresponds to `kind` is set. `ReplacePrefixMatch` requires that all matches of the
+/// A rewrite of the request path. Only the field that corresponds to `type` is set. `ReplacePrefixMatch` requires that all matches of the
 /// rule are `PathPrefix`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PathRewrite {
+    /// Which part of the path is replaced.
     #[serde(rename = "type")]
     pub kind: PathRewriteType,
+    /// The new path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replace_full_path: Option<String>,
+    /// The text that replaces the matched prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replace_prefix_match: Option<String>,
 }
@@ -324,6 +360,7 @@ pub struct RequestMirror {
     /// The percentage of requests to mirror. If absent, all requests are mirrored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub percentage: Option<IntOrString>,
+    /// The service that gets the copies.
     pub backend_ref: BackendRef,
 }
 
@@ -332,11 +369,15 @@ pub struct RequestMirror {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackendRef {
+    /// The kind of service, such as `MeshService`.
     pub kind: TargetKind,
+    /// Selects the service by its labels, such as `kuma.io/display-name` and `kuma.io/zone`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub labels: Option<Labels>,
+    /// The name of the service's port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub section_name: Option<String>,
+    /// The number of the service's port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
     /// The backend's share of the requests, relative to the sum of all weights. A backend with weight 0 gets no requests.

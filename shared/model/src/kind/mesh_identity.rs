@@ -13,12 +13,14 @@ use super::{
 };
 use crate::{duration::GoDuration, template, validate::Violations};
 
+/// Gives proxies a SPIFFE identity for mutual TLS, and says which CA issues their certificates.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MeshIdentity {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<IdentitySelector>,
     #[serde(rename = "spiffeID", default, skip_serializing_if = "Option::is_none")]
     pub spiffe_id: Option<SpiffeTemplate>,
+    /// The issuer of the certificates. Without it, workloads get SPIFFE IDs but no certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provider: Option<Provider>,
 }
@@ -26,6 +28,7 @@ pub struct MeshIdentity {
 /// Selects the proxies that get the identity. An absent selector selects no proxy. Empty `matchLabels` select all proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdentitySelector {
+    /// Selects proxies by the labels of their Dataplanes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dataplane: Option<LabelSelector>,
 }
@@ -39,38 +42,48 @@ pub const PATH_VARIABLES: [&str; 4] = ["TrustDomain", "Namespace", "ServiceAccou
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SpiffeTemplate {
+    /// The template of the trust domain. Default: `{{ .Mesh }}.{{ .Zone }}.mesh.local`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trust_domain: Option<String>,
+    /// The template of the path. The default is `/workload/{{ .Workload }}` on a machine, and for a Pod it is `/ns/{{ .Namespace }}/sa/{{
+    /// .ServiceAccount }}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Provider {
+    /// The type of issuer. Set the corresponding field too.
     #[serde(rename = "type")]
     pub kind: ProviderType,
+    /// The zone control plane issues the certificates, with a generated CA or with yours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bundled: Option<Bundled>,
+    /// Each proxy gets its certificate from the SPIRE agent on its machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spire: Option<Spire>,
+    /// Vault or cert-manager signs a CA for each zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extension: Option<Extension>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spire {
+    /// The connection to the SPIRE agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<SpireAgent>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpireAgent {
+    /// The timeout for connecting to the agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<GoDuration>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Extension {
+    /// `vault` or `certmanager`.
     #[serde(default)]
     pub name: String,
     /// The extension's own configuration.
@@ -88,14 +101,18 @@ pub enum ProviderType {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Bundled {
+    /// Whether the zone creates a MeshTrust with the CA's root. Default: `Enabled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_trust_creation: Option<TrustCreation>,
+    /// Allows a CA whose certificate is self-signed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub insecure_allow_self_signed: Option<bool>,
+    /// Lets each zone generate its own CA. Set either this or `ca`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autogenerate: Option<Autogenerate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<Ca>,
+    /// The settings of the proxies' certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_parameters: Option<CertificateParameters>,
 }
@@ -108,6 +125,7 @@ pub enum TrustCreation {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Autogenerate {
+    /// Whether the zone generates the CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
 }
@@ -116,8 +134,10 @@ pub struct Autogenerate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Ca {
+    /// The CA's certificate and its chain, in PEM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<SecureDataSource>,
+    /// The CA's private key, in PEM, without a passphrase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub private_key: Option<SecureDataSource>,
 }
@@ -141,6 +161,7 @@ pub struct Condition {
     pub kind: String,
     /// `True`, `False` or `Unknown`.
     pub status: String,
+    #[serde(default)]
     pub reason: String,
     /// Serialized even when empty, because Kuma's schema requires it.
     #[serde(default)]

@@ -25,18 +25,21 @@ pub const DISCOVERY: &str = "/.well-known/openid-configuration";
 /// Maximum size of an inline JSON Web Key Set, in bytes.
 const MAX_KEYS: usize = 64 * 1024;
 
+/// Authenticates end users: inbound HTTP requests need a valid JSON Web Token (JWT).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshJwt {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The settings for inbound requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
+    /// The issuers whose tokens are accepted. An empty list turns authentication off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub providers: Option<Vec<Provider>>,
     /// Which requests need a token. The first requirement that matches a request applies. If no requirement matches, the request needs a
@@ -49,6 +52,7 @@ pub struct Conf {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Provider {
+    /// The name by which requirements refer to the provider.
     pub name: String,
     /// The value of the tokens' `iss` claim.
     pub issuer: String,
@@ -78,7 +82,9 @@ pub struct Provider {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Login {
+    /// The gateway's client ID at the provider.
     pub client_id: String,
+    /// The gateway's client secret at the provider.
     pub client_secret: SecureDataSource,
     /// Scopes to request in addition to `openid`, such as `email`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -121,8 +127,11 @@ impl ClientAuth {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LoginEndpoints {
+    /// The URL to which browsers are sent to log in.
     pub authorization: String,
+    /// The URL at which the gateway gets the tokens.
     pub token: String,
+    /// The URL to which browsers are sent to log out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_session: Option<String>,
 }
@@ -186,11 +195,13 @@ pub struct Keys {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sources {
+    /// The headers that may contain the token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub headers: Vec<HeaderSource>,
     /// The query parameters that may contain the token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub params: Vec<String>,
+    /// The cookies that may contain the token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cookies: Vec<String>,
 }
@@ -198,6 +209,7 @@ pub struct Sources {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HeaderSource {
+    /// The name of the header.
     pub name: String,
     /// The text before the token in the header value.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -208,6 +220,7 @@ pub struct HeaderSource {
 pub struct ClaimToHeader {
     /// The claim's name, such as `sub`, or `address.country` for a nested claim. A name with a slash or colon, such as a URL, is not split at dots.
     pub claim: String,
+    /// The header that gets the claim's value. A header of this name from the caller is removed.
     pub header: String,
 }
 
@@ -216,6 +229,7 @@ pub struct Requirement {
     /// The requirement applies to requests that match any of these. Empty means all requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub matches: Vec<Match>,
+    /// Whether the matching requests need a token.
     #[serde(default)]
     pub token: TokenNeed,
     /// The names of the providers whose tokens are accepted. Empty means all providers.

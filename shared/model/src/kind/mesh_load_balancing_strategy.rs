@@ -11,12 +11,14 @@ use crate::duration::GoDuration;
 
 mod validate;
 
+/// Chooses the endpoint that gets a request: by zone, by an algorithm, or by a hash of the request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshLoadBalancingStrategy {
     /// The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The settings for outbound traffic, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
 }
@@ -24,6 +26,7 @@ pub struct MeshLoadBalancingStrategy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
+    /// How callers prefer endpoints that are near them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locality_awareness: Option<LocalityAwareness>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -36,7 +39,7 @@ pub struct Conf {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalityAwareness {
-    /// Treat all zones equally. `local_zone` and `cross_zone` override this.
+    /// Treat all zones equally. `localZone` and `crossZone` override this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
     /// Which endpoints are preferred within the caller's zone.
@@ -72,6 +75,7 @@ pub struct CrossZone {
     /// Failover rules in order of priority. If the caller's own zone cannot serve a request, the zones of the first rule are tried next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<Vec<Failover>>,
+    /// When other zones take over. Default: when fewer than 50 % of the endpoints are healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_threshold: Option<FailoverThreshold>,
 }
@@ -81,18 +85,22 @@ pub struct Failover {
     /// The rule applies to callers in these zones. If absent, it applies to all callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<FromZone>,
+    /// The zones that take over. Zones that no rule names are never called.
     pub to: ToZone,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FromZone {
+    /// The names of the callers' zones.
     pub zones: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ToZone {
+    /// Which zones take over: none, only those in `zones`, all, or all except those in `zones`.
     #[serde(rename = "type")]
     pub kind: ToZoneType,
+    /// The names of the zones, for `Only` and `AnyExcept`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<Vec<String>>,
 }
@@ -112,20 +120,26 @@ pub struct FailoverThreshold {
     pub percentage: IntOrString,
 }
 
-/// The load balancing algorithm. `kind` selects the algorithm, and the settings of other algorithms are ignored.
+/// The load balancing algorithm. `type` selects the algorithm, and the settings of other algorithms are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LoadBalancer {
+    /// The algorithm.
     #[serde(rename = "type")]
     pub kind: LoadBalancerType,
+    /// Calls the endpoints in turn. It has no settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub round_robin: Option<Nothing>,
+    /// Prefers the endpoints with the fewest active requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub least_request: Option<LeastRequest>,
+    /// Sends requests with the same hash to the same endpoint, by a hash ring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ring_hash: Option<RingHash>,
+    /// Calls a random endpoint. It has no settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub random: Option<Nothing>,
+    /// Sends requests with the same hash to the same endpoint, by a lookup table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maglev: Option<Maglev>,
 }
@@ -157,11 +171,13 @@ pub struct LeastRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RingHash {
+    /// The function that places endpoints on the ring. Default: `XXHash`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash_function: Option<HashFunction>,
     /// Minimum number of entries in the hash ring. Default 1024.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_ring_size: Option<u32>,
+    /// Maximum number of entries in the hash ring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_ring_size: Option<u32>,
 }
@@ -180,23 +196,29 @@ pub struct Maglev {
     pub table_size: Option<u32>,
 }
 
-/// One input of the request hash. Only the field that corresponds to `kind` is used.
+/// One input of the request hash. Only the field that corresponds to `type` is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HashPolicy {
+    /// The part of the request to hash.
     #[serde(rename = "type")]
     pub kind: HashPolicyType,
     /// If this hash policy or an earlier one has produced a hash, skip the remaining policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terminal: Option<bool>,
+    /// Hashes the value of a header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub header: Option<Named>,
+    /// Hashes the value of a cookie.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cookie: Option<Cookie>,
+    /// Hashes a property of the connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<Connection>,
+    /// Hashes the value of a query parameter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub query_parameter: Option<Named>,
+    /// Hashes an object in Envoy's filter state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter_state: Option<FilterState>,
 }
@@ -212,21 +234,25 @@ pub enum HashPolicyType {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Named {
+    /// The name of the header or query parameter.
     pub name: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cookie {
+    /// The name of the cookie.
     pub name: String,
     /// If set, a caller without the cookie gets one with this lifetime.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<GoDuration>,
+    /// The path of a cookie that the proxy creates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connection {
+    /// Hashes the source IP address.
     #[serde(rename = "sourceIP", default, skip_serializing_if = "Option::is_none")]
     pub source_ip: Option<bool>,
 }

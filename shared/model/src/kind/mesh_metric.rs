@@ -18,12 +18,14 @@ const MAX_BACKENDS: usize = 16;
 /// Maximum number of selectors of one list.
 const MAX_SELECTORS: usize = 256;
 
+/// Exports the metrics of proxies and their applications to Prometheus or an OpenTelemetry collector.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshMetric {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The settings of the selected proxies.
     #[serde(default)]
     pub default: Conf,
 }
@@ -55,17 +57,20 @@ pub struct Sidecar {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Profiles {
-    /// The profiles to export. Absent or empty means [`ProfileName::Basic`].
+    /// The profiles to export. Absent or empty means `Basic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub append_profiles: Option<Vec<Profile>>,
+    /// Metrics to remove from the profiles.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exclude: Option<Vec<Selector>>,
+    /// Metrics to add to the profiles. It wins over `exclude`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub include: Option<Vec<Selector>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
+    /// The set of Envoy's metrics.
     pub name: ProfileName,
 }
 
@@ -80,8 +85,10 @@ pub enum ProfileName {
 /// Selects metrics by their names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selector {
+    /// How `match` is compared with a metric's name.
     #[serde(rename = "type")]
     pub kind: SelectorType,
+    /// The name, a part of it, or a regular expression.
     #[serde(rename = "match", default)]
     pub matching: String,
 }
@@ -97,13 +104,16 @@ pub enum SelectorType {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Application {
+    /// The value of the label `application` in its series. Default: its address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// The path to scrape. Default `/metrics`.
     #[serde(default = "metrics", deserialize_with = "path")]
     pub path: String,
     /// The address to scrape. Defaults to the Dataplane's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+    /// The port to scrape.
     #[serde(default)]
     pub port: u32,
 }
@@ -131,6 +141,7 @@ pub enum BackendType {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
+    /// The type of destination.
     #[serde(rename = "type")]
     pub kind: BackendType,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -146,10 +157,13 @@ pub struct Prometheus {
     /// Identifies the Prometheus server that discovers these proxies through the control plane.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_id: Option<String>,
+    /// The port at which the proxy serves the metrics. Default 5670.
     #[serde(default = "port")]
     pub port: u32,
+    /// The path at which the proxy serves the metrics. Default `/metrics`.
     #[serde(default = "metrics", deserialize_with = "path")]
     pub path: String,
+    /// The TLS settings of the port. Without them, everybody who reaches the port can read the metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 }
@@ -161,6 +175,7 @@ fn port() -> u32 {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tls {
+    /// Which certificate the port uses. Default: `Disabled`, which is plain text.
     #[serde(default)]
     pub mode: TlsMode,
 }

@@ -10,8 +10,10 @@ use super::{
 };
 use crate::validate::{Violations, one_of};
 
+/// Combines the MeshServices of several zones under one name. Callers prefer their own zone, and fail over to the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshMultiZoneService {
+    /// Selects the services that get the calls.
     pub selector: Selector,
     /// The ports of this service. Each one leads to the port with the same number in the selected MeshServices.
     pub ports: Vec<Port>,
@@ -20,15 +22,19 @@ pub struct MeshMultiZoneService {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Selector {
+    /// Selects MeshServices of all zones by their labels.
     pub mesh_service: LabelSelector,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Port {
+    /// The name of the port. Policies select it as `sectionName`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// The port that applications call.
     pub port: u32,
+    /// The port's protocol, such as `http`, `http2`, `grpc` or `tcp`. Default: `tcp`.
     #[serde(default = "tcp")]
     pub app_protocol: String,
 }

@@ -9,10 +9,13 @@ use crate::{name::is_address, validate::Violations};
 /// The default port, for gRPC.
 pub const PORT: u32 = 4317;
 
+/// An OpenTelemetry collector to which proxies send logs, traces and metrics. Policies refer to it by its labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshOpenTelemetryBackend {
+    /// Where the collector listens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<Endpoint>,
+    /// The transport of OTLP. Default: `grpc`, which access logs need.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<Protocol>,
     /// How the proxy uses its `OTEL_EXPORTER_OTLP_…` environment variables. Only Kuma's `kuma-dp` reads them.
@@ -33,6 +36,7 @@ pub struct Endpoint {
     /// The collector's address. If absent, the collector is on the proxy's own machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+    /// The collector's port, such as 4317.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
     /// Prefix for paths such as `/v1/traces`. HTTP only.
@@ -43,10 +47,13 @@ pub struct Endpoint {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EnvPolicy {
+    /// Whether the variables are ignored, optional or required.
     #[serde(default)]
     pub mode: EnvMode,
+    /// Whether this resource or the variables win.
     #[serde(default)]
     pub precedence: EnvPrecedence,
+    /// Allows separate variables for logs, traces and metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_signal_overrides: Option<bool>,
 }

@@ -17,12 +17,14 @@ use crate::validate::Violations;
 /// Maximum items of `appendMatch`. Each is a cluster in every selected proxy.
 const MAX_MATCHES: usize = 1024;
 
+/// Limits the addresses outside the mesh that applications with transparent proxying may call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshPassthrough {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The settings of the selected proxies.
     #[serde(default)]
     pub default: Conf,
 }
@@ -30,10 +32,10 @@ pub struct MeshPassthrough {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
-    /// Which connections are allowed. Absent means [`Mode::Matched`].
+    /// Which connections are allowed. Absent means `Matched`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passthrough_mode: Option<Mode>,
-    /// The allowed destinations in the mode [`Mode::Matched`]. The lists of several policies are concatenated.
+    /// The allowed destinations in the mode `Matched`. The lists of several policies are concatenated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub append_match: Option<Vec<Match>>,
 }
@@ -56,6 +58,7 @@ pub enum Mode {
 /// A destination outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Match {
+    /// The type of `value`. A `Domain` is compared with the SNI, or with the host of a request.
     #[serde(rename = "type")]
     pub kind: MatchType,
     /// The destination: an IP address, a network in CIDR notation, or a DNS name. A DNS name may begin with `*.`.
@@ -63,6 +66,7 @@ pub struct Match {
     /// The destination port. Absent means every port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
+    /// The protocol of the connections. Default: `tcp`, which allows any traffic.
     #[serde(default)]
     pub protocol: Protocol,
 }

@@ -15,12 +15,14 @@ const MAX_ITEMS: usize = 256;
 /// Longest `value`, in bytes.
 const MAX_VALUE: usize = 64 * 1024;
 
+/// Changes Envoy's configuration after all other policies are applied. Use it for what no other kind can do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshProxyPatch {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The settings of the selected proxies.
     #[serde(default)]
     pub default: Conf,
 }
@@ -38,14 +40,19 @@ pub struct Conf {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Modification {
+    /// Adds, removes or patches clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Change<ClusterMatch>>,
+    /// Adds, removes or patches listeners.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listener: Option<Change<ListenerMatch>>,
+    /// Adds, removes or patches network filters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_filter: Option<Change<FilterMatch>>,
+    /// Adds, removes or patches HTTP filters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_filter: Option<Change<FilterMatch>>,
+    /// Adds, removes or patches virtual hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_host: Option<Change<VirtualHostMatch>>,
 }
@@ -56,6 +63,7 @@ pub struct Change<M> {
     /// Selects what to change. Absent means everything.
     #[serde(rename = "match", default = "Option::default", skip_serializing_if = "Option::is_none")]
     pub matching: Option<M>,
+    /// The change. Add a filter with `AddFirst`, `AddBefore`, `AddAfter` or `AddLast`, and anything else with `Add`.
     pub operation: Operation,
     /// An Envoy message, or a part of one, as YAML.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -81,18 +89,23 @@ pub enum Operation {
 /// Selects Envoy clusters. All fields that are set must match. `origin` selects clusters by their purpose, such as `inbound`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMatch {
+    /// The part of the configuration, such as `inbound`, `outbound`, `transparent`, `ingress` or `egress`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
+    /// The name of the cluster, as in Envoy's configuration dump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenerMatch {
+    /// The part of the configuration, such as `inbound`, `outbound`, `transparent`, `ingress` or `egress`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
+    /// The name of the listener, as in Envoy's configuration dump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// The tags that the listener must have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<Labels>,
 }
@@ -100,12 +113,16 @@ pub struct ListenerMatch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FilterMatch {
+    /// The part of the configuration, such as `inbound`, `outbound`, `transparent`, `ingress` or `egress`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
+    /// The name of the filter, such as `envoy.filters.http.router`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// The name of the filter's listener.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listener_name: Option<String>,
+    /// The tags that the filter's listener must have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listener_tags: Option<Labels>,
 }
@@ -113,10 +130,13 @@ pub struct FilterMatch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VirtualHostMatch {
+    /// The part of the configuration, such as `inbound`, `outbound`, `transparent`, `ingress` or `egress`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
+    /// The name of the virtual host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// The name of the route configuration, without the part from `@` on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route_configuration_name: Option<String>,
 }
@@ -124,10 +144,14 @@ pub struct VirtualHostMatch {
 /// A JSON Patch operation (RFC 6902), applied to the JSON form of an Envoy message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JsonPatch {
+    /// The operation.
     pub op: JsonOperation,
+    /// The JSON pointer to the field to change, such as `/connectTimeout`.
     pub path: String,
+    /// The new value, for `add` and `replace`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<Value>,
+    /// The JSON pointer to the source, for `move` and `copy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
 }

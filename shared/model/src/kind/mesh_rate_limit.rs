@@ -16,28 +16,34 @@ use crate::{duration::GoDuration, validate::Violations};
 /// Envoy's minimum interval for refilling a token bucket.
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Limits the requests or connections that each proxy accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshRateLimit {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// Has no effect, because the called proxies enforce the limit. Use `rules`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
+    /// The limits of inbound traffic. A caller that a rule names has a separate count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
+    /// The limits. Each proxy has its own count, so three proxies accept three times as much.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local: Option<Local>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Local {
+    /// The limit of HTTP and gRPC requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<LocalHttp>,
+    /// The limit of new connections. A connection above it is closed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<LocalTcp>,
 }
@@ -45,8 +51,10 @@ pub struct Local {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalHttp {
+    /// Turns the limit off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
+    /// The allowed rate of requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_rate: Option<Rate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -59,8 +67,10 @@ pub struct LocalHttp {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalTcp {
+    /// Turns the limit off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
+    /// The allowed rate of new connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_rate: Option<Rate>,
 }
@@ -68,7 +78,9 @@ pub struct LocalTcp {
 /// `num` requests or connections in each `interval`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate {
+    /// The number of requests or connections in each interval.
     pub num: u32,
+    /// The length of the interval.
     pub interval: GoDuration,
 }
 
@@ -82,11 +94,13 @@ pub struct OnRateLimit {
     pub headers: Option<AddedHeaders>,
 }
 
-/// Headers for the response. `set` replaces an existing header, and `add` appends to it.
+/// Additional headers. `set` replaces an existing header, and `add` appends to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedHeaders {
+    /// Headers that replace those of the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set: Option<Vec<HeaderValue>>,
+    /// Headers that are added beside those of the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub add: Option<Vec<HeaderValue>>,
 }

@@ -17,22 +17,27 @@ use crate::{
 /// Maximum number of items in each list of the configuration.
 const MAX_LIST: usize = 64;
 
+/// Retries failed requests and connection attempts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshRetry {
     /// The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The retries, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
+    /// The retries of TCP connection attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<Tcp>,
+    /// The retries of HTTP requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<Http>,
+    /// The retries of gRPC calls. With this section, a call can reach the application more than once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grpc: Option<Grpc>,
 }
@@ -58,15 +63,21 @@ pub struct Http {
     pub back_off: Option<BackOff>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limited_back_off: Option<RateLimitedBackOff>,
-    /// The conditions for a retry. See [`HttpRetryOn`] for the values.
+    /// The conditions for a retry: `5xx`, `GatewayError`, `Reset`, `Retriable4xx`, `ConnectFailure`, `EnvoyRatelimited`, `RefusedStream`,
+    /// `Http3PostConnectFailure`, or a status such as `"503"`. Every method is retried, unless the list names methods, as in
+    /// `HttpMethodGet`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<Vec<String>>,
+    /// Also retries responses that have one of these headers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retriable_response_headers: Option<Vec<HeaderMatch>>,
+    /// Retries only requests that have one of these headers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retriable_request_headers: Option<Vec<HeaderMatch>>,
+    /// Which endpoints a retry avoids. By default it goes to another instance, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_selection: Option<Vec<Predicate>>,
+    /// Maximum number of attempts to find an endpoint that `hostSelection` accepts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_selection_max_attempts: Option<i64>,
 }
@@ -84,7 +95,7 @@ pub struct Grpc {
     pub back_off: Option<BackOff>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limited_back_off: Option<RateLimitedBackOff>,
-    /// The conditions for a retry. See [`grpc_retry_on`] for the values.
+    /// The conditions for a retry: `Canceled`, `DeadlineExceeded`, `Internal`, `ResourceExhausted` or `Unavailable`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<Vec<String>>,
 }
@@ -115,7 +126,9 @@ pub struct RateLimitedBackOff {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResetHeader {
+    /// The name of the response header, such as `retry-after`.
     pub name: String,
+    /// The meaning of the header's value.
     pub format: ResetFormat,
 }
 
@@ -131,8 +144,10 @@ pub enum ResetFormat {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Predicate {
+    /// Which endpoints to avoid.
     #[serde(rename = "predicate")]
     pub kind: PredicateType,
+    /// For `OmitHostsWithTags`: the tags of the endpoints to avoid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<Labels>,
     /// For `OmitPreviousPriorities`: the number of attempts after which Envoy recomputes which priorities to skip. It must be greater than

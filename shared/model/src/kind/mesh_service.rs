@@ -19,14 +19,19 @@ pub const MAX_PORTS: usize = 256;
 /// The allowed values of a port's `appProtocol`.
 pub const PROTOCOLS: [&str; 4] = ["http", "http2", "grpc", "tcp"];
 
+/// A service of one zone. The zone creates one for each workload or Kubernetes Service, and you can write more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshService {
+    /// Whether the service has an endpoint that can take calls. The zone sets it.
     #[serde(default)]
     pub state: ServiceState,
+    /// Selects the proxies that get the calls.
     #[serde(default)]
     pub selector: Selector,
+    /// The ports of the service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<Port>,
+    /// The identities of the service's proxies, which callers verify. The zone sets the SPIFFE IDs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub identities: Vec<Identity>,
 }
@@ -41,8 +46,10 @@ pub enum ServiceState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Selector {
+    /// Selects one proxy by its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dataplane_ref: Option<DataplaneRef>,
+    /// Selects proxies by the labels of their Dataplanes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dataplane_labels: Option<LabelSelector>,
 }
@@ -84,6 +91,7 @@ impl Selector {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataplaneRef {
+    /// The name of the Dataplane.
     #[serde(default)]
     pub name: String,
 }
@@ -91,6 +99,7 @@ pub struct DataplaneRef {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LabelSelector {
+    /// The labels that a resource must have.
     #[serde(default)]
     pub match_labels: Labels,
 }
@@ -98,11 +107,15 @@ pub struct LabelSelector {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Port {
+    /// The name of the port. Policies select it as `sectionName`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
+    /// The port that applications call.
     pub port: u32,
+    /// The port number or name of the inbound that gets the calls. Default: `port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_port: Option<TargetPort>,
+    /// The port's protocol, such as `http`, `http2`, `grpc` or `tcp`. Default: `tcp`.
     #[serde(default = "tcp")]
     pub app_protocol: String,
 }
@@ -121,8 +134,10 @@ pub enum TargetPort {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Identity {
+    /// The type of `value`.
     #[serde(rename = "type")]
     pub kind: IdentityType,
+    /// The SPIFFE ID, or Kuma's service tag.
     pub value: String,
 }
 

@@ -12,12 +12,14 @@ use crate::validate::Violations;
 /// Maximum number of backends of a rule.
 const MAX_BACKENDS: usize = 256;
 
+/// Distributes the connections to a service over backends. A MeshHTTPRoute for the same HTTP port wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTCPRoute {
     /// The proxies whose outbound connections the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The routes, by the destination that was called.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<To>,
 }
@@ -36,6 +38,7 @@ pub struct To {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
+    /// The action of the rule.
     #[serde(default)]
     pub default: RuleConf,
 }
@@ -43,6 +46,7 @@ pub struct Rule {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RuleConf {
+    /// Where new connections go, by weight.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend_refs: Option<Vec<BackendRef>>,
 }

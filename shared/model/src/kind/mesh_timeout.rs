@@ -10,14 +10,17 @@ use super::{
 };
 use crate::{duration::GoDuration, validate::Violations};
 
+/// Limits how long connections, requests and idle streams last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTimeout {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The timeouts of outbound traffic, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
+    /// The timeouts of inbound traffic, by caller.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
     /// The settings for inbound traffic in Kuma 2's format. Kuma 3 uses `rules` instead.
@@ -29,10 +32,13 @@ pub struct MeshTimeout {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
+    /// Maximum time to open a connection. It must not be zero.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_timeout: Option<GoDuration>,
+    /// Closes a TCP connection after this time without data. For HTTP, it closes only the proxy's own idle connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<GoDuration>,
+    /// The timeouts of HTTP and gRPC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<Http>,
 }
@@ -40,14 +46,19 @@ pub struct Conf {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Http {
+    /// Maximum time from the end of the request to the end of the response, including retries. `0s` means no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout: Option<GoDuration>,
+    /// Ends a request after this time without data. Pings do not count as data. A new mesh has 30 minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream_idle_timeout: Option<GoDuration>,
+    /// Maximum lifetime of a request or stream, even while it sends data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_stream_duration: Option<GoDuration>,
+    /// The age at which a connection is drained and closed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_connection_duration: Option<GoDuration>,
+    /// Maximum time to receive the headers of a request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_headers_timeout: Option<GoDuration>,
 }

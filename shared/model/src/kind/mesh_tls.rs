@@ -10,12 +10,14 @@ use super::{
 };
 use crate::validate::Violations;
 
+/// Sets whether proxies accept callers without mutual TLS, and which TLS versions they use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTls {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The settings for inbound traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule>,
 }
@@ -31,11 +33,13 @@ pub struct Rule {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
+    /// The allowed TLS versions. Default: TLS 1.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_version: Option<Version>,
     /// Ciphers for TLS 1.2. The ciphers of TLS 1.3 are not configurable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_ciphers: Option<Vec<Cipher>>,
+    /// Whether callers need mutual TLS. Default: `Strict`, which accepts only callers of the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
 }

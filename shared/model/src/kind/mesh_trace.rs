@@ -13,12 +13,14 @@ use crate::validate::Violations;
 /// Maximum number of tags.
 const MAX_TAGS: usize = 256;
 
+/// Records a span at every proxy that a request passes. The application must forward the trace headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTrace {
     /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The settings of the selected proxies.
     #[serde(default)]
     pub default: Conf,
 }
@@ -30,6 +32,7 @@ pub struct Conf {
     pub backends: Option<Vec<Backend>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sampling: Option<Sampling>,
+    /// Tags for each span, in addition to `kuma.mesh`, `kuma.zone` and `kuma.workload`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<Vec<Tag>>,
 }
@@ -45,12 +48,16 @@ pub enum BackendType {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
+    /// The type of destination.
     #[serde(rename = "type")]
     pub kind: BackendType,
+    /// Sends spans to a collector with Zipkin's API, such as Jaeger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zipkin: Option<Zipkin>,
+    /// Sends spans to a Datadog agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub datadog: Option<Datadog>,
+    /// Sends spans to an OpenTelemetry collector.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_telemetry: Option<OpenTelemetry>,
 }
@@ -58,11 +65,15 @@ pub struct Backend {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Zipkin {
+    /// The collector's URL, such as `http://jaeger.example.com:9411/api/v2/spans`.
     pub url: String,
+    /// Generates trace IDs of 128 bits instead of 64.
     #[serde(rename = "traceId128bit", default)]
     pub trace_id_128bit: bool,
+    /// The encoding of spans. Default: `httpJson`.
     #[serde(default)]
     pub api_version: ApiVersion,
+    /// Whether the client and the server of a call share one span ID.
     #[serde(default = "yes")]
     pub shared_span_context: bool,
 }
@@ -113,15 +124,19 @@ pub struct Sampling {
 /// A custom tag for spans. Either `literal` or `header` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tag {
+    /// The name of the tag.
     pub name: String,
+    /// A fixed value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub literal: Option<String>,
+    /// Takes the value from a request header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub header: Option<HeaderTag>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderTag {
+    /// The name of the header.
     pub name: String,
     /// The tag's value for a request without the header. If absent, such a request gets no tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -19,12 +19,14 @@ mod access;
 /// Maximum number of rules of one policy.
 const MAX_RULES: usize = 1024;
 
+/// Says which callers may call a service. A proxy that has an identity refuses everybody until a policy allows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTrafficPermission {
     /// The proxies whose inbounds the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
+    /// The permissions for inbound traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule>,
 }
@@ -40,11 +42,13 @@ pub struct Rule {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RuleConf {
+    /// The callers and requests that are denied. A `deny` wins over every `allow`, even in another policy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deny: Vec<Access>,
     /// Callers that are allowed, but logged as if they were denied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_with_shadow_deny: Vec<Access>,
+    /// The callers and requests that are allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<Access>,
     /// An external authorization service. An HTTP request passes only if this service allows it too.

@@ -5,19 +5,23 @@ use serde::{Deserialize, Serialize};
 use super::{Spec, common::validate_len};
 use crate::validate::Violations;
 
+/// The root certificates that proxies trust for one trust domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTrust {
     /// The name of the trust domain, 1..=253 bytes.
     pub trust_domain: String,
+    /// The trusted root certificates.
     #[serde(default)]
     pub ca_bundles: Vec<CaBundle>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaBundle {
+    /// The format of the certificates.
     #[serde(rename = "type")]
     pub kind: BundleType,
+    /// The certificates, for the type `Pem`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pem: Option<Pem>,
 }
@@ -29,6 +33,7 @@ pub enum BundleType {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pem {
+    /// The certificates, as PEM text.
     #[serde(default)]
     pub value: String,
 }

@@ -17,10 +17,12 @@ pub const DRAINING: &str = "ursa.io/ingress-draining";
 /// The labels that the zone control plane derives from its proxies and keeps up to date.
 pub const DERIVED_LABELS: [&str; 4] = [EGRESS_WORKLOADS, EGRESS_NAMESPACE, EGRESS_SERVICE_ACCOUNT, DRAINING];
 
+/// The address at which other zones reach the ingress of a zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshZoneAddress {
     /// The ingress' IP address or DNS name. A wildcard address is not allowed.
     pub address: String,
+    /// The port that other zones connect to.
     pub port: u32,
 }
 

@@ -19,9 +19,11 @@ pub const MAX_CHANGES: usize = 200;
 /// Maximum number of waves of one rollout.
 pub const MAX_WAVES: usize = 32;
 
+/// A change that goes to the zones in waves, and is rolled back if calls get worse. `ursactl apply --rollout` creates it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rollout {
+    /// The resources that the rollout writes or deletes.
     pub changes: Vec<Change>,
     /// The waves in order. The last one covers all zones.
     pub waves: Vec<Wave>,
@@ -35,18 +37,22 @@ pub struct Rollout {
 }
 
 /// The desired state of one resource in the rollout's mesh.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Change {
+    /// The kind of the resource.
     #[serde(rename = "type")]
+    #[schemars(with = "String")]
     pub kind: Kind,
+    /// The name of the resource.
     pub name: String,
+    /// The new labels of the resource.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
-    /// The new spec. `None` means that the change deletes the resource.
+    /// The new spec. Absent means that the change deletes the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec: Option<Value>,
-    /// The revision of the stored resource that the change replaces. `None` means that the change creates the resource.
+    /// The revision of the stored resource that the change replaces. Absent means that the change creates the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
 }
@@ -57,12 +63,14 @@ pub struct Wave {
     /// The zones of the wave. Empty means all zones, including those that join later.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub zones: BTreeSet<String>,
-    /// The percentage of each zone's proxies that get the changes. See [`crate::share`].
+    /// The percentage of each zone's proxies that get the changes.
+    ///
+    /// See [`crate::share`].
     pub percent: u8,
 }
 
 /// A check that stops a rollout if it fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Gate {
     /// Fails if more calls end with a 5xx status, or without a response, than before the wave began.
@@ -79,7 +87,8 @@ pub enum Gate {
     Proxies,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "RolloutPhase")]
 pub enum Phase {
     Running,
     /// The rollout does not start the next wave. If a health check (gate) fails, the changes are still rolled back.
@@ -99,8 +108,9 @@ impl Phase {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
+#[schemars(rename = "RolloutState")]
 pub struct RolloutStatus {
     pub phase: Phase,
     /// The number of the current wave, counted from 1.
@@ -124,7 +134,7 @@ pub struct RolloutStatus {
 }
 
 /// How many configurations an Envoy has rejected on one connection to its control plane.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct Refusals {
     /// When the connection began, in RFC 3339.

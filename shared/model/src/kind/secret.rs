@@ -11,6 +11,7 @@ use crate::validate::Violations;
 /// Largest secret, in bytes of its base64 text.
 const MAX_DATA: usize = 1024 * 1024;
 
+/// Secret data, such as a key or a certificate. A Secret belongs to a mesh, and a GlobalSecret to the control plane.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
     /// The secret's value, in standard base64.

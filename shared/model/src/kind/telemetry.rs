@@ -12,8 +12,10 @@ const KIND: &str = "MeshOpenTelemetryBackend";
 /// Selects a MeshOpenTelemetryBackend by labels. If several match, the oldest is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BackendRef {
+    /// Must be `MeshOpenTelemetryBackend`.
     #[serde(default)]
     pub kind: String,
+    /// The labels of the backend, such as `kuma.io/display-name`.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::Spec;
 use crate::validate::Violations;
 
-/// The empty spec of a Workload. All its data is in [`WorkloadStatus`].
+/// The proxies of a zone that have the same label `kuma.io/workload`. The zone creates it, and counts them in its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {}
 

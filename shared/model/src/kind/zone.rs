@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 use super::Spec;
 use crate::validate::Violations;
 
+/// A part of the deployment with its own control plane, such as a Kubernetes cluster or a group of machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Zone {
+    /// Whether other zones get this zone's services. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
 }

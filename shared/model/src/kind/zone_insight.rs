@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::{Spec, common::validate_len};
 use crate::validate::Violations;
 
+/// The state of a zone's connection to the global control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ZoneInsight {
+    /// The zone's recent connections, with their times, versions and sync counters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subscriptions: Vec<KdsSubscription>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -7,7 +7,7 @@
 //!
 //! One [`Deserializer`] does both, because every resource type is compiled once per deserializer, and that dominates this crate's build time.
 
-use std::{iter::Enumerate, mem, slice};
+use std::{any::type_name, iter::Enumerate, mem, slice};
 
 use serde::{
     Deserializer,
@@ -95,7 +95,7 @@ impl<'a, 'de> Reader<'a, 'de> {
             (Some(Value::Object(map)), None) => (Some(map.iter()), Vec::new()),
             (Some(_), _) => return Err(self.unfit("an object")),
             (None, of) => {
-                let shape = of.map_or(Shape::Map, |of| Shape::Object(of.fields));
+                let shape = of.map_or(Shape::Map, |of| Shape::Object(of.path, of.fields));
                 let all = of.map_or(&[][..], |of| of.fields);
                 let missing = match self.wants_parts(shape)? {
                     Some(one) => vec![one],
@@ -254,7 +254,8 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Fault<'de>> {
-        visitor.visit_map(self.members(Some(Type { name, fields }))?)
+        let path = type_name::<V::Value>();
+        visitor.visit_map(self.members(Some(Type { name, path, fields }))?)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -265,7 +266,7 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
     ) -> Result<V::Value, Fault<'de>> {
         let variant = match self.value {
             None => {
-                self.wants(Shape::Choice(variants))?;
+                self.wants(Shape::Choice(type_name::<V::Value>(), variants))?;
                 variants.first()
             }
             Some(Value::String(text)) => variants.iter().find(|variant| *variant == text),
@@ -295,6 +296,8 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
 #[derive(Clone, Copy)]
 pub(super) struct Type {
     pub(super) name: &'static str,
+    /// The type's name with its module.
+    path: &'static str,
     pub(super) fields: &'static [&'static str],
 }
 

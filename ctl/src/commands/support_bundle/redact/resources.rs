@@ -3,6 +3,7 @@
 //! Numbers, booleans, durations and the choices of enums stay. Any other text stays only if its field is listed here, as `parent.field`.
 use serde_json::Value;
 use ursa_model::Kind;
+use ursa_model::schema::{CHOICES, DURATION};
 
 use super::filter::Filter;
 use super::response;
@@ -71,14 +72,11 @@ fn by_schema(filter: &mut Filter, value: &mut Value, schema: &Value, parent: &st
             .iter_mut()
             .for_each(|item| by_schema(filter, item, &schema["items"], parent, field)),
         Value::String(text) => {
-            let (path, description) = (format!("{parent}.{field}"), schema["description"].as_str().unwrap_or_default());
-            let mut choices = description
-                .strip_prefix("One of ")
-                .into_iter()
-                .flat_map(|choices| choices.split(", "));
+            let path = format!("{parent}.{field}");
+            let mut choices = schema[CHOICES].as_array().into_iter().flatten();
             if NAMES.contains(&path.as_str()) {
                 filter.name(text);
-            } else if KEYWORDS.contains(&path.as_str()) || description.starts_with("A duration") {
+            } else if KEYWORDS.contains(&path.as_str()) || schema["format"] == DURATION {
                 filter.message(text);
             } else if !choices.any(|choice| choice == text.as_str()) {
                 filter.remove(text);

@@ -17,12 +17,16 @@ pub struct Cors {
     /// The allowed origins, such as `https://shop.example.com`, `https://*.example.com:8443` or `*`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_origins: Vec<String>,
+    /// Allows requests with cookies or other credentials.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_credentials: bool,
+    /// The methods that a page may use.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_methods: Vec<String>,
+    /// The request headers that a page may send.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_headers: Vec<String>,
+    /// The response headers that a page may read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expose_headers: Vec<String>,
     /// How long a browser may cache the response to a preflight request, in seconds. Default 5.

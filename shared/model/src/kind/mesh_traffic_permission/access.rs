@@ -17,10 +17,13 @@ const MAX_PATH: usize = 1024;
 /// Matches callers and their requests. All fields that are set must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
+    /// Matches the identity in the caller's certificate.
     #[serde(rename = "spiffeID", default, skip_serializing_if = "Option::is_none")]
     pub spiffe_id: Option<SpiffeIdMatch>,
+    /// Matches the server name (SNI) that the caller requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sni: Option<SniMatch>,
+    /// Matches the method of a request. A TCP port cannot check it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<Method>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -32,6 +35,7 @@ pub struct Access {
 /// Matches the path of a request, without its query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestPath {
+    /// How `value` is compared with the path.
     #[serde(rename = "type")]
     pub kind: RequestPathType,
     /// The path as the application reads it, without percent-encoding.
