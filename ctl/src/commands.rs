@@ -11,6 +11,7 @@ pub(crate) mod describe;
 pub(crate) mod drain;
 pub(crate) mod edit;
 pub(crate) mod events;
+pub(crate) mod explain;
 pub(crate) mod get;
 pub(crate) mod gui;
 pub(crate) mod history;

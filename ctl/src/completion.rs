@@ -12,7 +12,7 @@ use ursa_ctl_client::error::Result;
 use crate::Cli;
 use crate::access::{Access, InMesh};
 use crate::kinds::{Kinds, part};
-use crate::resource::{label, text};
+use crate::resource::display_name;
 use crate::terminal::{line, print};
 
 /// Timeout for fetching completions.
@@ -76,6 +76,8 @@ enum WordKind {
     /// `ursactl` adds no completions of its own, so the generated script completes the word.
     Nothing,
     Type,
+    /// A type, or the path of one of its fields.
+    Field,
     Name(String),
     Context,
     /// A name of a proxy or a workload.
@@ -105,6 +107,7 @@ impl Complete {
                 .all()
                 .map(|context| context.name.clone())
                 .collect(),
+            WordKind::Field => crate::commands::explain::completions(last),
             wanted => {
                 let (client, mesh) = place.open()?;
                 suggestions(&mut client.without_retries(REQUEST_TIMEOUT), &mesh, &wanted, last)?
@@ -121,11 +124,7 @@ fn suggestions(client: &mut Client, mesh: &str, wanted: &WordKind, last: &str) -
         let kind = kinds.find(word)?;
         let typed = last.strip_prefix(prefix).unwrap_or_default();
         let all = client.list(&format!("{}?name={}", kind.list(mesh), part(typed)), PAGE)?;
-        let name = |resource| match label(resource, "kuma.io/display-name") {
-            "" => text(resource, "/name").to_owned(),
-            name => name.to_owned(),
-        };
-        Ok(all.iter().map(|resource| format!("{prefix}{}", name(resource))).collect())
+        Ok(all.iter().map(|resource| format!("{prefix}{}", display_name(resource))).collect())
     };
     match wanted {
         // After a slash, complete the name in `TYPE/NAME`.
@@ -139,7 +138,7 @@ fn suggestions(client: &mut Client, mesh: &str, wanted: &WordKind, last: &str) -
             found.extend(names("workloads", "").unwrap_or_default());
             Ok(found)
         }
-        WordKind::Nothing | WordKind::Context => Ok(BTreeSet::new()),
+        WordKind::Nothing | WordKind::Field | WordKind::Context => Ok(BTreeSet::new()),
     }
 }
 
@@ -221,6 +220,7 @@ fn of_place(path: &[&str], given: &[&str]) -> WordKind {
     match (path, given) {
         (["get" | "describe" | "edit" | "delete" | "inspect" | "events" | "history"], given) => resource(given),
         (["rollback"] | ["auth", "can-i"], [_, given @ ..]) => resource(given),
+        (["explain"], []) => WordKind::Field,
         (["proxies"], _) => names("dataplanes"),
         (["zones"], _) | (["zone", "deletions"], []) => names("zones"),
         (["why"], []) => WordKind::Caller,

@@ -8,11 +8,12 @@ use ursa_diagnosis::check::Report;
 use ursa_diagnosis::health::{self, Health, State};
 use ursa_diagnosis::services::{self, Proxies, Services};
 use ursa_model::Timestamp;
-use ursa_model::kind::{dataplane::Dataplane, dataplane_insight::DataplaneInsight, zone_insight::ZoneInsight};
+use ursa_model::kind::mesh_identity::{Condition, MeshIdentityStatus};
+use ursa_model::kind::{dataplane::Dataplane, dataplane_insight::DataplaneInsight, zone::Zone, zone_insight::ZoneInsight};
 
 use crate::durations::age;
 use crate::kinds::part;
-use crate::resource::{items, text};
+use crate::resource::{meta, status};
 use crate::table::Cell;
 use crate::terminal::Colour;
 
@@ -25,14 +26,9 @@ pub(crate) struct Overview {
     pub proxies: Option<Proxies>,
     pub dataplane: Option<Dataplane>,
     pub dataplane_insight: Option<DataplaneInsight>,
-    zone: Option<ZoneSpec>,
+    zone: Option<Zone>,
     pub zone_insight: Option<ZoneInsight>,
     spec: Option<ServiceSpec>,
-}
-
-#[derive(Debug, Deserialize)]
-struct ZoneSpec {
-    enabled: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -66,7 +62,7 @@ impl Overview {
         match self {
             Self { health: Some(health), .. } => health.clone(),
             Self { spec: Some(spec), .. } => services::by_published_state(spec.state),
-            Self { zone: Some(zone), .. } => health::of_zone_connection(zone.enabled != Some(false), self.zone_insight.as_ref()),
+            Self { zone: Some(zone), .. } => health::of_zone_connection(zone.is_enabled(), self.zone_insight.as_ref()),
             _ => health::of_connection(
                 &self.dataplane.clone().unwrap_or_default(),
                 self.dataplane_insight.as_ref(),
@@ -148,24 +144,18 @@ pub(crate) fn judge(client: &mut Client, kind: &str, mesh: &str, resources: &mut
         verdicts.extend(own.map(|one| ((one.mesh, one.name), (one.health, one.proxies))));
     }
     for resource in resources {
-        if let Some((health, proxies)) = verdicts.get(&(text(resource, "/mesh").to_owned(), text(resource, "/name").to_owned())) {
+        if let Some((health, proxies)) = verdicts.get(&(meta(resource).mesh.to_owned(), meta(resource).name.to_owned())) {
             (resource["health"], resource["proxies"]) = (json!(health), json!(proxies));
         }
     }
     Ok(())
 }
 
-/// Returns a message for each status condition that is `False`.
+/// Returns a message for each status condition that is `False`. All kinds write their conditions as a MeshIdentity does.
 pub(crate) fn of_conditions(resource: &Value) -> Vec<String> {
-    let failed = |condition: &&Value| text(condition, "/status") == "False";
-    let told = |condition: &Value| {
-        let why = match text(condition, "/message") {
-            "" => text(condition, "/reason"),
-            message => message,
-        };
-        format!("{}: {why}", text(condition, "/type"))
-    };
-    items(resource, "/status/conditions").iter().filter(failed).map(told).collect()
+    let conditions = status::<MeshIdentityStatus>(resource).unwrap_or_default().conditions;
+    let message = |one: &Condition| format!("{}: {}", one.kind, if one.message.is_empty() { &one.reason } else { &one.message });
+    conditions.iter().filter(|one| one.status == "False").map(message).collect()
 }
 
 #[cfg(test)]

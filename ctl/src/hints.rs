@@ -17,8 +17,8 @@ const HINTS: [(&[&str], &str); 13] = [
         "`--wait` of apply, edit, delete and rollback waits until all zones have a change",
     ),
     (
-        &["explain", "api-versions"],
-        "`ursactl types` lists the types, and `ursactl get TYPE NAME -o yaml` shows one as it is written",
+        &["api-versions"],
+        "`ursactl types` lists the types, and `ursactl explain TYPE` describes their fields",
     ),
     (&["create", "replace"], "`ursactl apply -f FILE` creates or updates a resource"),
     (

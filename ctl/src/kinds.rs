@@ -4,7 +4,7 @@ pub(crate) use ursa_client::part;
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::{Error, Exit, Result};
 
-use crate::resource::{label, text};
+use crate::resource::{NAMESPACE, ZONE, label, meta};
 
 /// Maximum number of resources with the same display name to list. Usually there is one per zone.
 const SAME_NAME: usize = 20;
@@ -58,7 +58,7 @@ impl Target {
                 // Suggest resources with similar names. Users often type a workload's name, such as `web`, instead of the proxy's name,
                 // such as `web-1`.
                 let near = client.list(&format!("{}?name={}", self.kind.list(&self.mesh), part(&name)), NEAR);
-                let near: Vec<String> = near.iter().flatten().map(|one| text(one, "/name").to_owned()).collect();
+                let near: Vec<String> = near.iter().flatten().map(|one| meta(one).name.to_owned()).collect();
                 let hint = match near.as_slice() {
                     [] => String::new(),
                     near => format!("; did you mean {}?", near.join(" or ")),
@@ -66,13 +66,13 @@ impl Target {
                 Err(Error::new(Exit::NotFound, format!("there is no {title}{hint}")))
             }
             [one] => {
-                self.name = Some(text(one, "/name").to_owned());
+                self.name = Some(meta(one).name.to_owned());
                 Ok(self)
             }
             several => {
                 let names = several.iter().map(|one| {
-                    let (name, zone) = (text(one, "/name"), label(one, "kuma.io/zone"));
-                    match label(one, crate::resource::NAMESPACE) {
+                    let (name, zone) = (meta(one).name, label(one, ZONE));
+                    match label(one, NAMESPACE) {
                         "" => format!("{name} (zone {zone})"),
                         namespace => format!("{name} (zone {zone}, namespace {namespace})"),
                     }
@@ -153,6 +153,21 @@ impl Kinds {
             ))
         })?;
         Ok(Self(kinds))
+    }
+
+    /// The names of the types that this version of `ursactl` knows, for use without a control plane.
+    pub(crate) fn built_in() -> Self {
+        let public = ursa_model::kind::ALL
+            .iter()
+            .map(|kind| kind.descriptor())
+            .filter(|about| !about.internal);
+        let kinds = public.map(|about| Kind {
+            name: about.name.to_owned(),
+            path: about.path.to_owned(),
+            short_name: about.short.to_owned(),
+            ..Kind::default()
+        });
+        Self(kinds.collect())
     }
 
     pub(crate) fn all(&self) -> &[Kind] {

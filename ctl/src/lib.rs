@@ -16,8 +16,10 @@ mod completion;
 mod difference;
 mod documents;
 mod durations;
+mod format;
 mod health;
 mod hints;
+mod jsonpath;
 mod kinds;
 mod plan;
 mod report;
@@ -32,8 +34,8 @@ mod wait;
 
 use access::{Access, InMesh};
 use commands::{
-    apply, auth, ca, check, cluster, context, delete, describe, edit, events, get, gui, history, inspect, rollout, suggest, support_bundle,
-    token, traffic, why, zones,
+    apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout, suggest,
+    support_bundle, token, traffic, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
 use ursa_ctl_client::error::{Error, Exit, Result};
@@ -139,6 +141,8 @@ pub enum Command {
     /// Show the types of resources that the control plane has
     #[command(alias = "api-resources")]
     Types(get::Types),
+    /// Describe a type of resource and its fields; needs no control plane
+    Explain(explain::Explain),
     /// Print a shell completion script for commands, types and names
     Completion(completion::Completion),
     /// Show the help of a command
@@ -284,6 +288,7 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Login(login) => login.run(),
         Command::Context(context) => context.run(),
         Command::Types(types) => types.run(),
+        Command::Explain(explain) => explain.run(),
         Command::Completion(completion) => completion.run(),
         Command::Complete(complete) => complete.run(),
         Command::Help { words } => help(words),
@@ -314,8 +319,8 @@ impl Version {
         }
         // Without a control plane, print only this program's version.
         let Ok(mut client) = self.access.open() else { return Ok(()) };
-        let index = client.get("/")?;
-        let (reported, address) = (safe(resource::text(&index, "/version")), client.address());
+        let index: ursa_api::index::Index = client.read_as("/")?;
+        let (reported, address) = (safe(&index.version), client.address());
         print(&match reported.rsplit_once(".ursa.") {
             Some((_, own)) => format!("control plane {own} at {address} ({reported} for Kuma's tools)\n"),
             None => format!("control plane {reported} at {address}\n"),

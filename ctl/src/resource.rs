@@ -1,12 +1,11 @@
-//! Converts resources from the API's form to the form that users write: YAML with type and name first, without the fields that the control plane adds.
-use serde::{Serialize, Serializer, ser::SerializeMap};
+//! Reads the parts of a resource, and converts it to the form that users write: YAML with type and name first, without the fields that the
+//! control plane adds. A whole resource stays a JSON value, so that it keeps the fields that this version does not know.
+use serde::{Deserialize, Serialize, Serializer, de::DeserializeOwned, ser::SerializeMap};
 use serde_json::{Map, Value};
+use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::{Error, Result};
-
-/// Label with the name that a resource has in the zone that made it.
-pub(crate) const DISPLAY_NAME: &str = "kuma.io/display-name";
-/// Label with the Kubernetes namespace of a resource.
-pub(crate) const NAMESPACE: &str = "k8s.kuma.io/namespace";
+use ursa_model::Labels;
+pub(crate) use ursa_model::labels::{DISPLAY_NAME, K8S_NAMESPACE as NAMESPACE, WORKLOAD, ZONE};
 
 /// Fields that the control plane adds to a resource. The control plane ignores these fields when a client writes them.
 const ADDED: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
@@ -18,22 +17,49 @@ const LAST: [&str; 2] = ["spec", "status"];
 /// A line width that prevents YAML's line folding, because folded text is hard to edit.
 const NEVER_FOLDED: usize = 1_000_000;
 
-/// Returns the string at a JSON pointer such as `/labels/team`, or an empty string if there is none.
-pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+/// The fields that every resource has. A missing field is empty.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Metadata<'a> {
+    #[serde(rename = "type")]
+    pub kind: &'a str,
+    pub mesh: &'a str,
+    pub name: &'a str,
+    pub kri: &'a str,
+    pub creation_time: &'a str,
+    pub modification_time: &'a str,
 }
 
-/// Returns the array at a JSON pointer, or an empty slice if there is none.
-pub(crate) fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
-    value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+pub(crate) fn meta(resource: &Value) -> Metadata<'_> {
+    Metadata::deserialize(resource).unwrap_or_default()
+}
+
+/// Reads the spec of a resource. Returns `None` if it is absent, or has a value that this version does not know.
+pub(crate) fn spec<T: DeserializeOwned>(resource: &Value) -> Option<T> {
+    typed(resource.get("spec")?).ok()
+}
+
+/// Reads the status of a resource. Returns `None` if it is absent, or has a value that this version does not know.
+pub(crate) fn status<T: DeserializeOwned>(resource: &Value) -> Option<T> {
+    typed(resource.get("status")?).ok()
 }
 
 pub(crate) fn label<'a>(resource: &'a Value, name: &str) -> &'a str {
-    let labels = resource.get("labels").and_then(Value::as_object);
-    labels
-        .and_then(|labels| labels.get(name))
-        .and_then(Value::as_str)
-        .unwrap_or_default()
+    resource["labels"][name].as_str().unwrap_or_default()
+}
+
+/// Formats each label of a resource as `name=value`.
+pub(crate) fn labels(resource: &Value) -> Vec<String> {
+    let labels: Labels = typed(&resource["labels"]).unwrap_or_default();
+    labels.iter().map(|(name, value)| format!("{name}={value}")).collect()
+}
+
+/// Returns the name that a resource has in its own zone, or else its stored name.
+pub(crate) fn display_name(resource: &Value) -> &str {
+    match label(resource, DISPLAY_NAME) {
+        "" => meta(resource).name,
+        name => name,
+    }
 }
 
 /// Returns the resource as a user would write it, without the fields that the control plane adds. Labels that begin with `kuma.io/` are

@@ -1,10 +1,10 @@
 //! Finds the revision that each proxy runs, for `ursactl proxies` and `ursactl describe`.
 use serde_json::{Value, json};
-use ursa_api::in_effect::InEffect;
+use ursa_api::{in_effect::InEffect, index::Index};
 use ursa_ctl_client::client::Client;
 
 use crate::health::Overview;
-use crate::resource::{DISPLAY_NAME, NAMESPACE, label, text};
+use crate::resource::{DISPLAY_NAME, NAMESPACE, ZONE, label, meta};
 
 /// The field that [`add`] gives to the overview of a proxy.
 pub(crate) const FIELD: &str = "runsRevision";
@@ -15,17 +15,17 @@ pub(crate) fn add(client: &mut Client, proxies: &mut [Value]) {
     let Ok(all) = client.read_as::<InEffect>("/_in-effect") else {
         return;
     };
-    let is_global = client.get("/").is_ok_and(|index| text(&index, "/mode") == "global");
+    let is_global = client.read_as::<Index>("/").is_ok_and(|index| index.mode == "global");
     for proxy in proxies {
         if Overview::of(proxy).connection().open_since.is_none() {
             continue;
         }
         let name = match (label(proxy, DISPLAY_NAME), label(proxy, NAMESPACE)) {
-            _ if !is_global => text(proxy, "/name").to_owned(),
+            _ if !is_global => meta(proxy).name.to_owned(),
             (name, "") => name.to_owned(),
             (name, namespace) => format!("{name}.{namespace}"),
         };
-        let runs = all.revisions_of(label(proxy, "kuma.io/zone"), text(proxy, "/mesh"), &name);
+        let runs = all.revisions_of(label(proxy, ZONE), meta(proxy).mesh, &name);
         let revision = runs.and_then(|runs| if is_global { runs.revision } else { runs.zone_revision });
         proxy[FIELD] = json!(revision.map_or_else(|| "unknown".to_owned(), |revision| revision.to_string()));
     }

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
+use ursa_api::{index::Index, writes::ChangesetResult};
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_model::labels::{ORIGIN, is_label_value};
 
 use crate::documents::{Document, Files, Input};
 use crate::kinds::{Kind, Kinds, part};
-use crate::resource::{items, label, text};
+use crate::resource::{label, meta};
 use crate::terminal::{safe, warn};
 
 /// Label with the name of the set that applied a resource.
@@ -42,21 +43,21 @@ pub(crate) struct Pruned {
 
 impl Pruned {
     pub(crate) fn mesh(&self) -> &str {
-        text(&self.stored, "/mesh")
+        meta(&self.stored).mesh
     }
 
     pub(crate) fn title(&self) -> String {
-        safe(&self.kind.title(self.mesh(), text(&self.stored, "/name")))
+        safe(&self.kind.title(self.mesh(), meta(&self.stored).name))
     }
 
     /// Returns the reference by which a changeset deletes this resource.
     pub(crate) fn reference(&self) -> Value {
-        json!({"type": self.kind.name, "mesh": self.mesh(), "name": self.stored["name"]})
+        json!({"type": self.kind.name, "mesh": self.mesh(), "name": meta(&self.stored).name})
     }
 
     /// Fails if the files show that this resource is still wanted: a skipped file has it, or it is the Mesh of a resource in the files.
     fn check_unwanted(&self, input: &Input) -> Result<()> {
-        let name = text(&self.stored, "/name");
+        let name = meta(&self.stored).name;
         let is_this = |one: &&Document| one.kind.name == self.kind.name && one.mesh == self.mesh() && one.name == name;
         if let Some(skipped) = input.skipped.iter().find(is_this) {
             return Err(Error::usage(format!(
@@ -87,14 +88,10 @@ pub(crate) fn dependents(client: &mut Client, pruned: &[Pruned], force: bool) ->
     let answer = client.call(Method::POST, &format!("/changesets?dryRun=true&force={force}"), Some(&body));
     let answer = answer.map_err(|error| error.about(format!("cannot list what is deleted together with {}", owners.join(", "))))?;
     let listed: BTreeSet<String> = pruned.iter().map(Pruned::title).collect();
-    let title = |change: &Value| match text(change, "/mesh") {
-        "" => safe(&format!("{} {}", text(change, "/type"), text(change, "/name"))),
-        mesh => safe(&format!("{} {mesh}/{}", text(change, "/type"), text(change, "/name"))),
-    };
-    let deleted = items(&answer.body, "/changes")
-        .iter()
-        .filter(|change| text(change, "/operation") == "delete");
-    Ok(deleted.map(title).filter(|title| !listed.contains(title)).collect())
+    let changes = typed::<ChangesetResult>(&answer.body)?.changes;
+    let deleted = changes.iter().filter(|change| change.named.operation == "delete");
+    let titles = deleted.map(|change| safe(&change.named.resource.to_string()));
+    Ok(titles.filter(|title| !listed.contains(title)).collect())
 }
 
 fn name(text: &str) -> std::result::Result<String, &'static str> {
@@ -139,10 +136,10 @@ impl Set {
     /// the set's label.
     fn pruned(&self, client: &mut Client, kinds: &Kinds, name: &str, kept: &[Document]) -> Result<Vec<Pruned>> {
         let kept: BTreeSet<(&str, &str, &str)> = kept.iter().map(|one| (&*one.kind.name, &*one.mesh, &*one.name)).collect();
-        let origin = match text(&client.get("/")?, "/mode") {
-            "" => return Err(Error::failed("--prune needs a control plane of Ursa")),
-            mode => mode.to_owned(),
-        };
+        let origin = client.read_as::<Index>("/")?.mode;
+        if origin.is_empty() {
+            return Err(Error::failed("--prune needs a control plane of Ursa"));
+        }
         let (mut pruned, mut unread) = (Vec::new(), Vec::new());
         for kind in kinds.all().iter().filter(|kind| !kind.read_only) {
             let members = match client.list(
@@ -156,7 +153,7 @@ impl Set {
                 members => members?,
             };
             let is_member = |stored: &Value| label(stored, LABEL) == name && label(stored, ORIGIN) == origin;
-            let is_kept = |stored: &Value| kept.contains(&(&*kind.name, text(stored, "/mesh"), text(stored, "/name")));
+            let is_kept = |stored: &Value| kept.contains(&(&*kind.name, meta(stored).mesh, meta(stored).name));
             let gone = members.into_iter().filter(|stored| is_member(stored) && !is_kept(stored));
             pruned.extend(gone.map(|stored| Pruned {
                 kind: kind.clone(),

@@ -1,15 +1,17 @@
 //! Defines the table columns of each resource type, and computes their cells. Does no I/O.
+use serde::Deserialize;
 use serde_json::Value;
+use ursa_ctl_client::client::typed;
+use ursa_model::kind::mesh_service::{MeshService, MeshServiceStatus};
+use ursa_model::kind::rollout::{Phase, RolloutStatus};
+use ursa_model::{Labels, kind::mesh_identity::MeshIdentityStatus};
 
 use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::Kind;
-use crate::resource::{DISPLAY_NAME, NAMESPACE, items, label, text};
+use crate::resource::{NAMESPACE, WORKLOAD, ZONE, display_name, label, labels, meta, spec, status};
 use crate::table::{Cell, Table};
 use crate::terminal::Colour;
-
-const ZONE: &str = "kuma.io/zone";
-const WORKLOAD: &str = "kuma.io/workload";
 
 /// Builds the table for resources of one type. `meshes` adds a column for the mesh.
 pub(crate) fn table(kind: &Kind, resources: &[Value], meshes: bool, wide: bool) -> Table {
@@ -93,87 +95,79 @@ fn health_field(overview: &Overview, column: &str) -> Option<Cell> {
 /// Computes one cell. A type-specific column must be requested only for resources of that type.
 fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
     match (kind.name.as_str(), column) {
-        (_, "NAME") if has_display_name(kind) && !label(resource, DISPLAY_NAME).is_empty() => label(resource, DISPLAY_NAME).into(),
-        (_, "NAME" | "STORED-NAME") => text(resource, "/name").into(),
+        (_, "NAME") if has_display_name(kind) => display_name(resource).into(),
+        (_, "NAME" | "STORED-NAME") => meta(resource).name.into(),
         (_, "NAMESPACE") => label(resource, NAMESPACE).into(),
-        (_, "MESH") => text(resource, "/mesh").into(),
+        (_, "MESH") => meta(resource).mesh.into(),
         (_, "ZONE") => label(resource, ZONE).into(),
-        (_, "AGE") => age(text(resource, "/creationTime")).into(),
-        (_, "CHANGED") => age(text(resource, "/modificationTime")).into(),
+        (_, "AGE") => age(meta(resource).creation_time).into(),
+        (_, "CHANGED") => age(meta(resource).modification_time).into(),
         (_, "REVISION") => resource[crate::revisions::FIELD].as_str().unwrap_or_default().into(),
-        (_, "KRI") => text(resource, "/kri").into(),
-        (_, "LABELS") => labels(resource).into(),
+        (_, "KRI") => meta(resource).kri.into(),
+        (_, "LABELS") => labels(resource).join(",").into(),
         (_, "WORKLOAD") => label(resource, WORKLOAD).into(),
-        (_, "TARGET") => target(resource.pointer("/spec/targetRef")).into(),
-        ("Rollout", "STATUS") => phase(text(resource, "/status/phase")),
-        ("Rollout", "WHY") => text(resource, "/status/message").into(),
-        (_, "PORTS") => ports(items(resource, "/spec/ports")),
+        (_, "TARGET") => target(resource).into(),
+        ("Rollout", "STATUS") => status(resource).map_or("unknown".into(), |status: RolloutStatus| phase(status.phase)),
+        ("Rollout", "WHY") => status::<RolloutStatus>(resource).unwrap_or_default().message.into(),
+        (_, "PORTS") => {
+            let ports = spec::<MeshService>(resource).unwrap_or_default().ports;
+            Vec::from_iter(ports.iter().map(|port| port.port.to_string())).join(",").into()
+        }
         ("MeshInsight", "PROXIES") => {
             let count = |field: &str| resource["dataplanes"][field].as_u64().unwrap_or(0);
             format!("{}/{}", count("online"), count("total")).into()
         }
-        (_, "PROXIES") => proxies(&resource["status"]["dataplaneProxies"]).into(),
+        (_, "PROXIES") => proxies(resource).unwrap_or_default().into(),
         (_, "READY") => ready(resource),
         (_, "WHY") => of_conditions(resource).join("; ").into(),
         _ => Cell::default(),
     }
 }
 
-fn labels(resource: &Value) -> String {
-    let labels = resource.get("labels").and_then(Value::as_object);
-    let shown = labels
-        .into_iter()
-        .flatten()
-        .map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default()));
-    shown.collect::<Vec<_>>().join(",")
-}
-
-fn ports(places: &[Value]) -> Cell {
-    let shown: Vec<String> = places.iter().map(|place| place["port"].to_string()).collect();
-    shown.join(",").into()
-}
-
 /// Formats how many of a service's proxies are connected and healthy.
-fn proxies(counts: &Value) -> String {
-    let number = |field: &str| counts.get(field).and_then(Value::as_u64);
-    match (number("healthy"), number("total")) {
-        (healthy, Some(total)) => format!("{}/{total}", healthy.unwrap_or(0)),
-        _ => String::new(),
-    }
+fn proxies(service: &Value) -> Option<String> {
+    let counts = status::<MeshServiceStatus>(service)?.dataplane_proxies;
+    Some(format!("{}/{}", counts.healthy.unwrap_or(0), counts.total?))
 }
 
-fn ready(resource: &Value) -> Cell {
-    let condition = items(resource, "/status/conditions")
-        .iter()
-        .find(|condition| text(condition, "/type") == "Ready");
-    match condition.map(|condition| text(condition, "/status")) {
+fn ready(identity: &Value) -> Cell {
+    let conditions = status::<MeshIdentityStatus>(identity).unwrap_or_default().conditions;
+    match conditions.iter().find(|one| one.kind == "Ready").map(|one| one.status.as_str()) {
         Some("True") => Cell::from("yes").colour(Colour::Green),
         Some(_) => Cell::from("no").colour(Colour::Red),
         None => Cell::default(),
     }
 }
 
+/// The target of a policy. Unlike the model's type, it reads the kinds of any version, and the fields of Kuma 2.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TargetRef {
+    kind: String,
+    name: String,
+    labels: Labels,
+    tags: Labels,
+}
+
 /// Formats a policy's target, such as `Dataplane app=web`.
-pub(crate) fn target(target: Option<&Value>) -> String {
-    let Some(target) = target.filter(|target| target.is_object()) else {
+fn target(policy: &Value) -> String {
+    let Ok(TargetRef { kind, name, labels, tags }) = typed(&policy["spec"]["targetRef"]) else {
         return "Mesh".to_owned();
     };
-    let mut shown = vec![text(target, "/kind").to_owned(), text(target, "/name").to_owned()];
-    for pointer in ["/labels", "/tags"] {
-        let pairs = target.pointer(pointer).and_then(Value::as_object).into_iter().flatten();
-        shown.extend(pairs.map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default())));
-    }
+    let mut shown = vec![kind, name];
+    shown.extend(labels.iter().chain(&tags).map(|(name, value)| format!("{name}={value}")));
     shown.retain(|part| !part.is_empty());
     shown.join(" ")
 }
 
 /// The phase of a rollout, in its colour.
-pub(crate) fn phase(phase: &str) -> Cell {
+pub(crate) fn phase(phase: Phase) -> Cell {
+    let cell = Cell::from(format!("{phase:?}"));
     match phase {
-        "Succeeded" => Cell::from(phase).colour(Colour::Green),
-        "Paused" => Cell::from(phase).colour(Colour::Yellow),
-        "TakenBack" => Cell::from(phase).colour(Colour::Red),
-        _ => Cell::from(phase),
+        Phase::Succeeded => cell.colour(Colour::Green),
+        Phase::Paused => cell.colour(Colour::Yellow),
+        Phase::TakenBack => cell.colour(Colour::Red),
+        _ => cell,
     }
 }
 
@@ -182,6 +176,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::resource::DISPLAY_NAME;
     use crate::terminal::Paint;
 
     #[test]

@@ -325,10 +325,20 @@ impl Client {
     }
 }
 
-/// Deserializes a response of the control plane.
+/// Deserializes a response of the control plane. A field that is `null` counts as absent, because Go writes empty lists and maps so.
 pub fn typed<T: serde::de::DeserializeOwned>(answer: &Value) -> Result<T> {
     let unknown = |error| format!("cannot parse the control plane's response ({error}): use the ursactl of the same version");
-    T::deserialize(answer).map_err(|error| Error::failed(unknown(error)))
+    let read = T::deserialize(answer).or_else(|_| T::deserialize(&without_nulls(answer)));
+    read.map_err(|error| Error::failed(unknown(error)))
+}
+
+fn without_nulls(value: &Value) -> Value {
+    let present = |(name, field): (&String, &Value)| (!field.is_null()).then(|| (name.clone(), without_nulls(field)));
+    match value {
+        Value::Object(fields) => fields.iter().filter_map(present).collect(),
+        Value::Array(items) => items.iter().map(without_nulls).collect(),
+        other => other.clone(),
+    }
 }
 
 pub fn runtime() -> Result<Runtime> {

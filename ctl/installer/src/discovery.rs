@@ -30,10 +30,10 @@ pub(crate) fn learn(record: &mut Record, ca: &str) {
             ca: ca.to_owned(),
             ..Context::default()
         };
-        Client::new(&context)?.get("/cluster")
+        Client::new(&context)?.read_as("/cluster")
     };
     let hosts: Vec<String> = match ask() {
-        Ok(cluster) => hosts(&nodes(&cluster)).map(str::to_owned).collect(),
+        Ok(cluster) => hosts(&nodes(cluster)).map(str::to_owned).collect(),
         Err(why) => return eprintln!("Cannot ask the control plane for its other nodes; `ursactl vm renew` asks again every day: {why}"),
     };
     add(&mut record.entrance, &hosts);

@@ -41,15 +41,14 @@ pub(crate) fn invite(arguments: &Invite) -> Result<()> {
         &arguments.valid_for,
         arguments.machines,
     )?;
-    let text = |field: &str| made.get(field).and_then(serde_json::Value::as_str).unwrap_or_default();
-    println!("{}", text("token"));
+    println!("{}", made.token);
     let (who, which) = match arguments.machines {
         1 => ("One machine".to_owned(), "that machine"),
         many => (format!("{many} machines"), "each"),
     };
     eprintln!(
         "{who} can join with this token, until {}. On {which}, in the unpacked bundle, with the token in a file:\n  sudo ./install.sh --token-file FILE --port PORT",
-        text("expires")
+        made.expires
     );
     Ok(())
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 use clap::Args;
 use serde_json::json;
 use time::{Duration, OffsetDateTime};
+use ursa_api::cluster::ClusterView;
 use ursa_pki::CaMaterial;
 use ursa_pki::node::{ClusterCa, ClusterName};
 
@@ -261,22 +262,20 @@ pub(crate) struct NodeRole {
     pub active: Option<u64>,
 }
 
+/// Asks this machine's node about its group. Returns `None` if the node is not running.
+fn cluster() -> Option<ClusterView> {
+    serde_json::from_str(&system::ask(DIAGNOSTICS, "/cluster")?.1).ok()
+}
+
 pub(crate) fn standing() -> Option<NodeRole> {
-    let (_, text) = system::ask(DIAGNOSTICS, "/cluster")?;
-    let seen: serde_json::Value = serde_json::from_str(&text).ok()?;
-    Some(NodeRole {
-        role: seen["role"].as_str()?.to_owned(),
-        active: seen["leader"].as_u64(),
-    })
+    let ClusterView { role, leader, .. } = cluster().filter(|cluster| !cluster.role.is_empty())?;
+    Some(NodeRole { role, active: leader })
 }
 
 /// Returns the health of each other node. Empty if this node is not running or has no quorum.
 fn others() -> Vec<bool> {
-    let cluster = system::ask(DIAGNOSTICS, "/cluster").and_then(|(_, text)| serde_json::from_str::<serde_json::Value>(&text).ok());
-    let cluster = cluster.filter(|cluster| cluster["quorum"] == true).unwrap_or_default();
-    let members = cluster["members"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let others = members.iter().filter(|member| member["thisNode"] != true);
-    others.map(|member| member["healthy"] == true).collect()
+    let members = cluster().filter(|cluster| cluster.quorum).unwrap_or_default().members;
+    members.iter().filter(|one| !one.this_node).map(|one| one.healthy).collect()
 }
 
 /// Whether this node can leave: a majority of the other nodes must be healthy. A node that is alone or not running can always leave.

@@ -4,8 +4,10 @@ use std::path::Path;
 
 use hyper::Method;
 use serde_json::{Value, json};
+use ursa_api::cluster::{ClusterView, MemberResult};
+use ursa_api::writes::EnrolmentToken;
 use ursa_client::Change;
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::contexts::Context;
 use ursa_ctl_client::error::Error;
 
@@ -101,8 +103,8 @@ impl LocalClient {
     /// Adds a node to the group. Returns its id, its single-use token and the token's expiry time.
     pub(crate) fn add_node(&mut self, address: &str, valid_for: &str) -> Result<(u64, String, String)> {
         let answer = self.change(&Change::AddNode(None, address.to_owned(), valid_for.to_owned()))?;
-        let text = |field: &str| answer[field].as_str().unwrap_or_default().to_owned();
-        Ok((answer["id"].as_u64().unwrap_or_default(), text("token"), text("validUntil")))
+        let node: MemberResult = typed(&answer).map_err(|why| asked(&why))?;
+        Ok((node.id, node.token.unwrap_or_default(), node.valid_until.unwrap_or_default()))
     }
 
     /// Makes a node a voter, once it has all data. Safe to repeat.
@@ -121,7 +123,7 @@ impl LocalClient {
 
     /// Returns the address at which the other nodes reach each node, by node id.
     pub(crate) fn nodes(&mut self) -> Result<BTreeMap<u64, String>> {
-        self.0.get("/cluster").map(|cluster| nodes(&cluster)).map_err(|why| asked(&why))
+        self.0.read_as("/cluster").map(nodes).map_err(|why| asked(&why))
     }
 
     /// Whether the mesh exists here. A zone gets it from its global control plane.
@@ -148,25 +150,27 @@ impl LocalClient {
     }
 
     /// Issues an enrolment token for a workload's machine. `addresses` are the URLs at which that machine reaches the zone.
-    pub(crate) fn invite(&mut self, mesh: &str, workload: &str, addresses: &[String], valid_for: &str, machines: u32) -> Result<Value> {
+    pub(crate) fn invite(
+        &mut self,
+        mesh: &str,
+        workload: &str,
+        addresses: &[String],
+        valid_for: &str,
+        machines: u32,
+    ) -> Result<EnrolmentToken> {
         let mut invited = json!({"kind": "workload", "name": workload, "mesh": mesh, "addresses": addresses, "validFor": valid_for});
         // Omit `machines` if it has the default value 1, because older control planes reject a request with this field.
         if machines != 1 {
             invited["machines"] = machines.into();
         }
-        let answer = self
-            .0
-            .call(Method::POST, "/enrolments", Some(&invited))
-            .map_err(|why| asked(&why))?;
-        Ok(answer.body)
+        let answer = self.0.call(Method::POST, "/enrolments", Some(&invited));
+        answer.and_then(|answer| typed(&answer.body)).map_err(|why| asked(&why))
     }
 }
 
 /// Extracts the node addresses from a `GET /cluster` response. A standalone node has none.
-pub(crate) fn nodes(cluster: &Value) -> BTreeMap<u64, String> {
-    let members = cluster["members"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let member = |member: &Value| Some((member["id"].as_u64()?, member["address"].as_str()?.to_owned()));
-    let members = members.iter().filter_map(member);
+pub(crate) fn nodes(cluster: ClusterView) -> BTreeMap<u64, String> {
+    let members = cluster.members.into_iter().map(|member| (member.id, member.address));
     members.filter(|(_, address)| !address.is_empty()).collect()
 }
 

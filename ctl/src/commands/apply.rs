@@ -1,9 +1,11 @@
 //! `ursactl apply` and `diff`: create or update resources from files, or show what would change.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
+use ursa_api::history::ChangeWithValues;
+use ursa_api::writes::{ChangesetResult, WriteResult};
 use ursa_ctl_client::client::{Answer, Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 
@@ -13,19 +15,32 @@ use crate::difference;
 use crate::documents::{Document, Files};
 use crate::kinds::{Kinds, Target, part};
 use crate::plan;
-use crate::resource::{items, text, written};
+use crate::resource::written;
 use crate::sets::{Pruned, Set, dependents};
 use crate::terminal::{Colour, Paint, note, print, print_step, safe, warn};
 use crate::wait::Wait;
+
+/// The flag `--dry-run` of `apply` and `delete`.
+#[derive(Args, Clone, Debug)]
+pub(super) struct DryRun {
+    /// Only show what would change. The values `client` and `server` are accepted as in kubectl, and make no difference
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "client", hide_possible_values = true,
+        value_parser = ["client", "server", "none"])]
+    dry_run: Option<String>,
+}
+
+impl DryRun {
+    pub(super) fn is_on(&self) -> bool {
+        self.dry_run.as_deref().is_some_and(|how| how != "none")
+    }
+}
 
 #[derive(Args, Clone, Debug)]
 pub struct Apply {
     #[command(flatten)]
     files: Files,
-    /// Only show what would change. The value `client` is accepted as in kubectl, and makes no difference
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "client", hide_possible_values = true,
-        value_parser = ["client", "none"])]
-    dry_run: Option<String>,
+    #[command(flatten)]
+    dry_run: DryRun,
     /// Only print a plan and its hash: which proxies would change in each zone, and how. With that HASH: apply the files if the plan is
     /// still the same
     #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "HASH", conflicts_with = "dry_run")]
@@ -166,7 +181,7 @@ fn unless_dry<T: Default>(result: Result<T>, is_dry: bool) -> Result<T> {
 }
 
 /// Returns `&force=true` if `force` is set, for appending to a non-empty query.
-fn and_force(force: bool) -> &'static str {
+pub(super) fn and_force(force: bool) -> &'static str {
     if force { "&force=true" } else { "" }
 }
 
@@ -185,13 +200,11 @@ fn preview(client: &mut Client, mut asked: Vec<&mut Step>, force: bool) -> Resul
         Err(error) if error.exit() == Exit::Failed => return Ok(Some(Err(error))),
         Err(error) => return Err(error),
     };
+    let changes = typed::<ChangesetResult>(&answer)?.changes;
+    let after = BTreeMap::from_iter(changes.into_iter().map(|one| (safe(&one.named.resource.to_string()), one.after)));
     for step in &mut asked {
-        let Document { kind, mesh, name, .. } = &step.document;
-        let is_meant =
-            |change: &&Value| text(change, "/type") == kind.name && text(change, "/mesh") == mesh && text(change, "/name") == name;
-        let change = items(&answer, "/changes").iter().find(is_meant);
         // A resource that is not among the changes is unchanged.
-        step.after = change.map_or_else(|| step.before.clone(), |change| change.get("after").cloned());
+        step.after = after.get(&step.title()).unwrap_or(&step.before).clone();
     }
     Ok(Some(Ok(answer)))
 }
@@ -200,7 +213,7 @@ impl Apply {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let shows_plan = self.plan.as_deref() == Some("");
-        let is_dry = shows_plan || self.dry_run.as_deref().is_some_and(|how| how == "client");
+        let is_dry = shows_plan || self.dry_run.is_on();
         let Steps {
             all: steps,
             pruned,
@@ -338,11 +351,10 @@ pub(super) fn if_planned(hash: &str, force: bool) -> String {
 pub(super) fn show_plan(client: &mut Client, changeset: &Value, force: bool) -> Result<()> {
     let path = format!("/changesets?plan=true{}", and_force(force));
     let answer = client.call(Method::POST, &path, Some(changeset))?.body;
-    let hash = safe(text(&answer, "/plan/hash"));
-    print(&format!(
-        "{}\nPlan: {hash}\n",
-        plan::lines(&typed(&answer["plan"])?, Paint::stdout())
-    ))?;
+    let plan = typed::<ChangesetResult>(&answer)?.plan;
+    let plan = plan.ok_or_else(|| Error::failed("the control plane has returned no plan: it is of an earlier version"))?;
+    let hash = safe(&plan.hash);
+    print(&format!("{}\nPlan: {hash}\n", plan::lines(&plan.survey, Paint::stdout())))?;
     note(&format!(
         "Nothing was changed. To apply exactly this, run the same command with `--plan {hash}`."
     ));
@@ -404,9 +416,8 @@ impl Step {
 
 /// Prints the warnings in the response to a write.
 pub(crate) fn warnings(answer: &Value) {
-    for warning in items(answer, "/warnings") {
-        warn(warning.as_str().unwrap_or_default());
-    }
+    let result: WriteResult = typed(answer).unwrap_or_default();
+    result.warnings.iter().for_each(|warning| warn(warning));
 }
 
 impl Diff {
@@ -425,16 +436,8 @@ impl Diff {
         let mut out = String::new();
         if let Some(from) = &self.from {
             for change in self.changes(&mut client, &mesh, from)? {
-                let mut title = text(&change, "/type").to_owned();
-                let place = [text(&change, "/mesh"), text(&change, "/name")]
-                    .iter()
-                    .filter(|part| !part.is_empty())
-                    .copied()
-                    .collect::<Vec<_>>()
-                    .join("/");
-                title += &format!(" {place}");
-                let side = |field: &str| change.get(field).map(|value| written(value, None));
-                let (before, after) = (side("before"), side("after"));
+                let title = change.named.resource.to_string();
+                let [before, after] = [change.before, change.after].map(|side| side.map(|value| written(&value, None)));
                 out += &format!(
                     "{}\n{}",
                     paint.paint(Colour::Bold, &safe(&title)),
@@ -474,13 +477,13 @@ impl Diff {
         Err(Error::new(Exit::Differs, "there are differences"))
     }
 
-    fn changes(&self, client: &mut Client, mesh: &str, from: &str) -> Result<Vec<Value>> {
+    fn changes(&self, client: &mut Client, mesh: &str, from: &str) -> Result<Vec<ChangeWithValues>> {
         let mut path = format!("/_changes?from={}", part(from));
         if let Some(to) = &self.to {
             path += &format!("&to={}", part(to));
         }
         path += &selection(client, &self.words, mesh, self.place.mesh.is_some())?;
-        client.list(&path, usize::MAX)
+        typed(&client.list(&path, usize::MAX)?.into())
     }
 }
 

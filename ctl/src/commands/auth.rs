@@ -1,11 +1,12 @@
 //! `ursactl auth`: shows the user's identity and permissions. The subcommands follow kubectl's.
 use clap::{Args, Subcommand};
 use serde_json::Value;
+use ursa_api::index::{MyAccess, WhoAmI};
+use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::{Error, Exit, Result};
 
 use crate::access::{Access, InMesh};
 use crate::kinds::{Kinds, part};
-use crate::resource::{items, text};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, line, note, print, width};
 
@@ -58,33 +59,41 @@ impl Auth {
     }
 }
 
+/// A rule of an AccessRole. Unlike the model's type, it reads rights and conditions that only a later version knows.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Rule {
+    access: Vec<String>,
+    types: Vec<String>,
+    mesh: String,
+    names: Vec<String>,
+    when: Vec<Value>,
+}
+
+/// Parses the response of `/who-am-i/access`, with its rules apart.
+fn read_access(mut answer: Value) -> Result<(MyAccess, Vec<Rule>)> {
+    let rules = answer.get_mut("rules").map(|rules| typed(&rules.take())).transpose()?;
+    Ok((typed(&answer)?, rules.unwrap_or_default()))
+}
+
 impl Whoami {
     fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
-        let user = client.get("/who-am-i")?;
-        let groups: Vec<&str> = items(&user, "/groups").iter().filter_map(Value::as_str).collect();
-        print(&format!("{}\ngroups: {}\n", line(text(&user, "/name")), line(&groups.join(", "))))?;
+        let user: WhoAmI = client.read_as("/who-am-i")?;
+        print(&format!("{}\ngroups: {}\n", line(&user.name), line(&user.groups.join(", "))))?;
         let Some(access) = client.find("/who-am-i/access")? else {
             return Ok(());
         };
-        if access["admin"] == true {
+        let (access, rules) = read_access(access)?;
+        if access.admin {
             note("You are an administrator, and may do everything.");
             return Ok(());
         }
         let mut table = Table::new(["ACCESS", "TYPES", "MESH", "NAMES", "WHEN"]);
-        for rule in items(&access, "/rules") {
-            let list = |field: &str, empty: &str| match items(rule, field) {
-                [] => empty.to_owned(),
-                some => some.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", "),
-            };
-            let when = items(rule, "/when").iter().map(Value::to_string).collect::<Vec<_>>().join(" or ");
-            table.row([
-                Cell::from(list("/access", "").to_lowercase()),
-                Cell::from(list("/types", "all")),
-                Cell::from(text(rule, "/mesh")),
-                Cell::from(list("/names", "all")),
-                Cell::from(when),
-            ]);
+        for rule in rules {
+            let [types, names] = [rule.types, rule.names].map(|list| if list.is_empty() { "all".to_owned() } else { list.join(", ") });
+            let when = Vec::from_iter(rule.when.iter().map(Value::to_string)).join(" or ");
+            table.row([rule.access.join(", ").to_lowercase(), types, rule.mesh, names, when].map(Cell::from));
         }
         if table.is_empty() {
             note("You have no role: you can read most things, but change nothing.");
@@ -115,7 +124,7 @@ impl CanI {
                 path += &format!("&{field}={}", part(value));
             }
         }
-        let allowed = client.get(&path)?["allowed"] == true;
+        let allowed = read_access(client.get(&path)?)?.0.allowed == Some(true);
         if !self.quiet {
             print(if allowed { "yes\n" } else { "no\n" })?;
         }

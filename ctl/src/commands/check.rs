@@ -23,7 +23,7 @@ use super::why::Form;
 use crate::access::Access;
 use crate::health::Overview;
 use crate::report::render;
-use crate::resource::json as as_json;
+use crate::resource::{display_name, json as as_json};
 use crate::terminal::{Colour, Paint, print, print_data, warn, width};
 
 mod clocks;
@@ -178,7 +178,7 @@ impl Facts {
     }
 
     fn items(&self, path: &str) -> &[Value] {
-        self.get(path).map_or(&[], |answer| crate::resource::items(answer, "/items"))
+        self.get(path).and_then(|list| list["items"].as_array()).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the findings of the health check `name`, which the control plane runs itself. If the control plane runs no health checks,
@@ -212,7 +212,7 @@ impl Facts {
     fn overviews(&self, path: &str) -> impl Iterator<Item = (&str, Overview)> {
         self.items(path)
             .iter()
-            .map(|resource| (mesh::name(resource), Overview::of(resource)))
+            .map(|resource| (display_name(resource), Overview::of(resource)))
     }
 
     /// Returns the name and health of each resource in the overview list at `path`.

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use time::OffsetDateTime;
-use ursa_api::cluster::ClusterView;
+use ursa_api::cluster::{ClusterView, MemberResult};
 use ursa_client::Change;
 use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::Result;
@@ -119,7 +119,7 @@ impl Cluster {
             return Ok(());
         }
         let answer = client.change(&change)?;
-        if let Some(token) = answer["token"].as_str() {
+        if let Some(token) = &typed::<MemberResult>(&answer)?.token {
             print(&format!("{}\n", line(token)))?;
         }
         note(&change.told(&answer));

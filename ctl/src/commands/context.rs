@@ -1,11 +1,11 @@
 //! `ursactl login` and `context`: manage the saved control planes, and choose the current one.
 use clap::{Args, Subcommand};
-use ursa_ctl_client::client::Client;
+use ursa_api::index::{Index, WhoAmI};
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::contexts::{Context, Contexts};
 use ursa_ctl_client::error::{Error, Exit, Result};
 
 use crate::access::Access;
-use crate::resource::{items, text};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, secret, width};
 
@@ -128,16 +128,16 @@ impl Login {
 /// Asks the control plane who the user is, to detect a wrong address or token at once.
 fn check(context: &Context) -> Result<String> {
     let mut client = Client::new(context)?;
-    let index = client.get("/")?;
-    if text(&index, "/product") != "Kuma" {
+    let index: Index = typed(&client.get("/")?).unwrap_or_default();
+    if index.product != "Kuma" {
         return Err(Error::usage(format!("{} is not the REST API of a control plane", client.address())));
     }
-    match client.get("/who-am-i") {
+    match client.read_as::<WhoAmI>("/who-am-i") {
         Ok(_) if context.token.is_empty() => Ok("without a token: most things can be read, nothing can be changed".to_owned()),
         Ok(user) => {
-            let is_admin = items(&user, "/groups").iter().any(|group| group == "mesh-system:admin");
+            let is_admin = user.groups.iter().any(|group| group == "mesh-system:admin");
             let rights = if is_admin { ", an administrator" } else { "" };
-            Ok(format!("as {}{rights}", text(&user, "/name")))
+            Ok(format!("as {}{rights}", user.name))
         }
         Err(error) if error.exit() == Exit::NotFound => Ok("as an unknown user".to_owned()),
         Err(error) => Err(error),

@@ -1,24 +1,26 @@
 //! `ursactl delete`: deletes resources by name or from files. It asks first if the deletion cascades, as it does for a mesh.
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::{Answer, Client};
+use ursa_api::{history::ChangeWithValues, writes::ChangesetResult};
+use ursa_ctl_client::client::{Answer, Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 
-use super::apply::{if_planned, show_plan, warnings};
-use super::rollout::InWaves;
+use super::apply::{DryRun, and_force, if_planned, show_plan, warnings};
+use super::rollout::{self, InWaves};
 use crate::access::InMesh;
 use crate::documents::Files;
 use crate::kinds::{Kinds, Target};
-use crate::resource::{items, text};
 use crate::terminal::{ask, note, print_step, safe, warn};
 use crate::wait::Wait;
 
 /// Maximum number of resource types that the confirmation prompt lists.
 const TYPES: usize = 5;
+/// Maximum number of resources in one request of a dry run. The control plane limits the size of a changeset.
+const BATCH: usize = 1000;
 
 #[derive(Args, Clone, Debug)]
 pub struct Delete {
@@ -33,9 +35,11 @@ pub struct Delete {
     /// Do not ask for confirmation, even if other resources are deleted too
     #[arg(short, long)]
     yes: bool,
+    #[command(flatten)]
+    dry_run: DryRun,
     /// Only print a plan and its hash: which proxies would change, and which connections would close. With that HASH: delete if the plan is
     /// still the same
-    #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "HASH", conflicts_with_all = ["rollout", "ignore_not_found"])]
+    #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "HASH", conflicts_with_all = ["rollout", "ignore_not_found", "dry_run"])]
     plan: Option<String>,
     #[command(flatten)]
     wait: Wait,
@@ -65,9 +69,10 @@ impl Delete {
         if let Some(Target { kind, .. }) = targets.iter().find(|target| target.name.is_none()) {
             return Err(Error::usage(format!("name what to delete: `ursactl delete {} NAME`", kind.path)));
         }
-        let reference =
-            |target: &Target| json!({"type": target.kind.name, "mesh": target.mesh, "name": target.name.as_deref().unwrap_or_default()});
-        let changeset = json!({"delete": Value::from_iter(targets.iter().map(reference))});
+        if self.dry_run.is_on() {
+            return self.preview(&mut client, &targets);
+        }
+        let changeset = changeset(&targets);
         if self.plan.as_deref() == Some("") {
             return show_plan(&mut client, &changeset, self.waves.force);
         }
@@ -86,11 +91,8 @@ impl Delete {
         if let Some(hash) = &self.plan {
             let answer = client.call(Method::POST, &if_planned(hash, self.waves.force), Some(&changeset))?;
             warnings(&answer.body);
-            for Target { kind, mesh, name } in &targets {
-                print_step(&format!(
-                    "{} deleted\n",
-                    safe(&kind.title(mesh, name.as_deref().unwrap_or_default()))
-                ))?;
+            for target in &targets {
+                print_step(&format!("{} deleted\n", title(target)))?;
             }
             return self.wait.after_writes(&mut client, 1, &answer);
         }
@@ -104,15 +106,38 @@ impl Delete {
                     (last, writes) = (answer, writes + 1);
                     print_step(&format!("{title} deleted\n"))?;
                 }
-                Err(error) if error.exit() == Exit::NotFound && self.ignore_not_found => print_step(&format!("{title} is not there\n"))?,
-                Err(error) if error.exit() == Exit::NotFound => {
-                    let message = format!("there is no {title}; --ignore-not-found accepts that");
-                    return Err(Error::new(Exit::NotFound, message));
-                }
+                Err(error) if error.exit() == Exit::NotFound => self.report_missing(&title)?,
                 Err(error) => return Err(error.about(title)),
             }
         }
         self.wait.after_writes(&mut client, writes, &last)
+    }
+
+    fn report_missing(&self, title: &str) -> Result<()> {
+        match self.ignore_not_found {
+            true => print_step(&format!("{title} is not there\n")),
+            false => Err(Error::new(
+                Exit::NotFound,
+                format!("there is no {title}; --ignore-not-found accepts that"),
+            )),
+        }
+    }
+
+    /// Prints what would be deleted, and fails if the control plane would refuse it.
+    fn preview(&self, client: &mut Client, targets: &[Target]) -> Result<()> {
+        let mut deleted = BTreeSet::new();
+        for batch in targets.chunks(BATCH) {
+            deleted.extend(dry_run(client, batch, self.waves.force)?);
+        }
+        for title in targets.iter().map(title) {
+            match deleted.remove(&title) {
+                true => print_step(&format!("{title} would be deleted\n"))?,
+                false => self.report_missing(&title)?,
+            }
+        }
+        deleted
+            .iter()
+            .try_for_each(|title| print_step(&format!("{title} would be deleted with its owner\n")))
     }
 
     /// Asks for confirmation if the deletion also deletes other resources. Without a terminal, prints a warning and continues.
@@ -125,7 +150,7 @@ impl Delete {
         let references = owners.iter().map(|target| json!({"type": target.kind.name, "name": target.name}));
         let body = json!({"delete": references.collect::<Vec<_>>()});
         let others = match client.call(Method::POST, "/changesets?dryRun=true", Some(&body)) {
-            Ok(answer) => others(items(&answer.body, "/changes"), targets),
+            Ok(answer) => others(&typed::<ChangesetResult>(&answer.body)?.changes, targets),
             Err(error) if matches!(error.exit(), Exit::Failed | Exit::Denied) && owners.iter().any(|target| target.kind.name == "Mesh") => {
                 Some("everything in it, which could not be listed".to_owned())
             }
@@ -134,8 +159,7 @@ impl Delete {
             Err(error) => return Err(error),
         };
         let Some(others) = others else { return Ok(true) };
-        let title = |target: &&Target| target.kind.title("", target.name.as_deref().unwrap_or_default());
-        let titles = owners.iter().map(title).collect::<Vec<_>>().join(", ");
+        let titles = owners.into_iter().map(title).collect::<Vec<_>>().join(", ");
         match ask(&format!("Delete {titles}, and with it {others}?"))? {
             Some(answer) => Ok(answer),
             None => {
@@ -148,17 +172,58 @@ impl Delete {
     }
 }
 
+fn title(target: &Target) -> String {
+    safe(&target.kind.title(&target.mesh, target.name.as_deref().unwrap_or_default()))
+}
+
+fn changeset(targets: &[Target]) -> Value {
+    let reference = |target: &Target| json!({"type": target.kind.name, "mesh": target.mesh, "name": target.name});
+    json!({"delete": Value::from_iter(targets.iter().map(reference))})
+}
+
+/// Returns the titles of all resources that a deletion of `targets` would remove.
+///
+/// It never sends `DELETE`, because a control plane that ignores an unknown parameter would delete. Every version that has the route
+/// `/changesets` knows `dryRun`.
+fn dry_run(client: &mut Client, targets: &[Target], force: bool) -> Result<Vec<String>> {
+    let path = format!("/changesets?dryRun=true{}", and_force(force));
+    let result: ChangesetResult = match client.call(Method::POST, &path, Some(&changeset(targets))) {
+        Err(error) if error.exit() == Exit::NotFound => {
+            warn("this control plane has no dry runs: it may refuse the deletion, or delete more, such as everything in a mesh");
+            return existing(client, targets);
+        }
+        answer => typed(&answer?.body)?,
+    };
+    result.warnings.iter().for_each(|warning| warn(warning));
+    let deletions = result.changes.iter().filter(|change| change.named.operation == "delete");
+    let mut titles = Vec::from_iter(deletions.map(|change| safe(&change.named.resource.to_string())));
+    // A resource that a rollout creates is not stored yet. Aborting the rollout deletes it in the zones.
+    for (mesh, _) in result.aborts_rollouts.iter().filter_map(|rollout| rollout.split_once('/')) {
+        let active = rollout::active(client, mesh)?;
+        let is_changed =
+            |target: &Target| rollout::changing(&active, &target.kind.name, target.name.as_deref().unwrap_or_default()).is_some();
+        titles.extend(targets.iter().filter(|target| target.mesh == mesh && is_changed(target)).map(title));
+    }
+    Ok(titles)
+}
+
+/// Returns the titles of the targets that exist.
+fn existing(client: &mut Client, targets: &[Target]) -> Result<Vec<String>> {
+    let mut titles = Vec::new();
+    for target in targets {
+        let stored = client.find(&target.kind.item(&target.mesh, target.name.as_deref().unwrap_or_default()))?;
+        titles.extend(stored.map(|_| title(target)));
+    }
+    Ok(titles)
+}
+
 /// Summarizes the resources that are deleted in addition to the named ones, as counts per type with the largest first. Returns
 /// `None` if there are no such resources.
-fn others(changes: &[Value], named: &[Target]) -> Option<String> {
-    let is_named = |change: &&Value| {
-        let of = |field: &str| text(change, field);
-        let mut named = named.iter();
-        named.any(|target| (of("/type"), of("/mesh"), Some(of("/name"))) == (&target.kind.name, &target.mesh, target.name.as_deref()))
-    };
+fn others(changes: &[ChangeWithValues], named: &[Target]) -> Option<String> {
+    let named = BTreeSet::from_iter(named.iter().map(title));
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for change in changes.iter().filter(|change| !is_named(change)) {
-        *counts.entry(text(change, "/type")).or_default() += 1;
+    for change in changes.iter().filter(|change| !named.contains(&change.named.resource.to_string())) {
+        *counts.entry(&change.named.resource.kind).or_default() += 1;
     }
     let mut counts: Vec<(&str, usize)> = counts.into_iter().collect();
     counts.sort_by_key(|(_, count)| Reverse(*count));
@@ -181,9 +246,12 @@ mod tests {
         let named = kinds().targets(&named, "").unwrap();
         let change = |kind: &str, name: &str| json!({"operation": "delete", "type": kind, "mesh": "shop", "name": name});
         let mut changes = vec![json!({"type": "Mesh", "name": "shop"}), change("MeshTimeout", "a")];
-        assert_eq!(others(&changes, &named), None);
+        assert_eq!(others(&typed::<Vec<_>>(&json!(changes)).unwrap(), &named), None);
         changes.push(change("MeshTimeout", "b"));
         changes.extend((0..300).map(|n| change("MeshService", &n.to_string())));
-        assert_eq!(others(&changes, &named).unwrap(), "300 MeshService, 1 MeshTimeout");
+        assert_eq!(
+            others(&typed::<Vec<_>>(&json!(changes)).unwrap(), &named).unwrap(),
+            "300 MeshService, 1 MeshTimeout"
+        );
     }
 }

@@ -12,7 +12,7 @@ use crate::access::InMesh;
 use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::{Kinds, Target};
-use crate::resource::{text, written, yaml};
+use crate::resource::{labels, meta, written, yaml};
 use crate::revisions;
 use crate::terminal::{Colour, Paint, line, print, safe, width};
 use crate::text::wrap;
@@ -45,7 +45,7 @@ impl Describe {
                 None => {
                     let all = client.list(&target.kind.list(&target.mesh), usize::MAX)?;
                     all.iter()
-                        .map(|one| (text(one, "/mesh").to_owned(), text(one, "/name").to_owned()))
+                        .map(|one| (meta(one).mesh.to_owned(), meta(one).name.to_owned()))
                         .collect()
                 }
             };
@@ -128,16 +128,11 @@ fn describe(client: &mut Client, target: &Target, name: &str) -> Result<String> 
     for reason in of_conditions(&resource) {
         page.field("Not ready", &reason);
     }
-    let times = [text(&resource, "/creationTime"), text(&resource, "/modificationTime")].map(age);
-    page.field("Created", &ago(&times[0]));
-    page.field("Changed", &ago(&times[1]));
-    page.field("Identifier", text(&resource, "/kri"));
-    let labels = resource.get("labels").and_then(Value::as_object).into_iter().flatten();
-    for (number, (name, value)) in labels.enumerate() {
-        page.field(
-            if number == 0 { "Labels" } else { "" },
-            &format!("{name}={}", value.as_str().unwrap_or_default()),
-        );
+    page.field("Created", &ago(&age(meta(&resource).creation_time)));
+    page.field("Changed", &ago(&age(meta(&resource).modification_time)));
+    page.field("Identifier", meta(&resource).kri);
+    for (number, label) in labels(&resource).iter().enumerate() {
+        page.field(if number == 0 { "Labels" } else { "" }, label);
     }
     if kind.policy.is_some() {
         let selected = client.list(&format!("{path}/_resources/dataplanes"), NAMES + 1).unwrap_or_default();
@@ -195,7 +190,7 @@ fn connected(page: &mut Page, overview: &Overview) {
 }
 
 fn proxies(selected: &[Value]) -> String {
-    let mut names: Vec<&str> = selected.iter().take(NAMES).map(|proxy| text(proxy, "/name")).collect();
+    let mut names: Vec<&str> = selected.iter().take(NAMES).map(|proxy| meta(proxy).name).collect();
     if selected.len() > NAMES {
         names.push("and more");
     }

@@ -1,39 +1,26 @@
 //! `ursactl get`, `proxies` and `types`: lists resources, or shows single ones.
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::{Client, typed};
+use ursa_api::lists::List;
+use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::LostProxy;
 use ursa_diagnosis::health::{Health, State};
 
 use super::watch::watch;
 use crate::access::{Access, InMesh};
+use crate::format::{Format, FormatParser};
 use crate::health;
 use crate::kinds::{Kinds, Target, part};
-use crate::resource;
+use crate::resource::{self, meta};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, print_data, width};
 use crate::views;
 
-/// Output format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    /// A table that fits the terminal
-    #[default]
-    Table,
-    /// A table that adds labels, identifiers and the time of the last change
-    Wide,
-    /// One `TYPE/NAME` per line, as the other commands accept it
-    Name,
-    /// YAML that `apply` accepts
-    Yaml,
-    Json,
-}
-
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ListOptions {
     /// Output format
-    #[arg(short, long, value_enum, value_name = "FORM", default_value_t, hide_possible_values = false)]
+    #[arg(short, long, value_name = "FORM", default_value = "table", value_parser = FormatParser)]
     pub output: Format,
     /// List the resources of all meshes
     #[arg(short = 'A', long, alias = "all-namespaces")]
@@ -193,7 +180,11 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
             None => groups.push((target, found)),
         }
     }
-    match shown.output {
+    let as_json = || match Vec::from_iter(groups.iter().flat_map(|(_, resources)| resources)).as_slice() {
+        &[resource] if single => resource.clone(),
+        all => json!({"total": all.len(), "items": all}),
+    };
+    match &shown.output {
         Format::Table | Format::Wide => tables(&groups, shown),
         Format::Name => print(&names(&groups, shown.all_meshes)),
         Format::Yaml => {
@@ -204,23 +195,15 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
                 .collect::<Result<Vec<_>>>()?;
             print_data(&all.join("---\n"))
         }
-        Format::Json => {
-            let mut all: Vec<&Value> = groups.iter().flat_map(|(_, resources)| resources).collect();
-            match all.pop().filter(|_| single) {
-                Some(resource) => print_data(&resource::json(resource)?),
-                None => {
-                    let all: Vec<&Value> = groups.iter().flat_map(|(_, resources)| resources).collect();
-                    print_data(&resource::json(&json!({"total": all.len(), "items": all}))?)
-                }
-            }
-        }
+        Format::Json => print_data(&resource::json(&as_json())?),
+        Format::JsonPath(template) => print_data(&template.render(&as_json())?),
     }
 }
 
 /// Returns a table row for each proxy that the control plane reports as lost in the last day (route `_lost`). `list` is the API path of the
 /// Dataplane list. Kuma has no such route, so the result is empty there.
 fn lost_proxies(client: &mut Client, list: &str) -> Vec<Value> {
-    let lost = client.get(&format!("{list}/_lost")).unwrap_or_default();
+    let lost = client.read_as::<List<LostProxy>>(&format!("{list}/_lost"));
     let row = |lost: LostProxy| {
         let health = Health::new(
             State::Offline,
@@ -228,11 +211,7 @@ fn lost_proxies(client: &mut Client, list: &str) -> Vec<Value> {
         );
         json!({"mesh": lost.mesh, "name": lost.name, "labels": {"kuma.io/zone": lost.zone}, "health": health})
     };
-    typed::<Vec<LostProxy>>(&lost["items"])
-        .unwrap_or_default()
-        .into_iter()
-        .map(row)
-        .collect()
+    lost.into_iter().flat_map(|lost| lost.items).map(row).collect()
 }
 
 fn tables(groups: &[(Target, Vec<Value>)], shown: &ListOptions) -> Result<()> {
@@ -247,7 +226,7 @@ fn tables(groups: &[(Target, Vec<Value>)], shown: &ListOptions) -> Result<()> {
             note(&format!("There are no {}{place}.", target.kind.path));
             continue;
         }
-        let meshes = shown.all_meshes || resources.iter().any(|resource| resource["mesh"] != resources[0]["mesh"]);
+        let meshes = shown.all_meshes || resources.iter().any(|resource| meta(resource).mesh != meta(&resources[0]).mesh);
         let table = views::table(&target.kind, resources, meshes, shown.output == Format::Wide);
         texts.push(table.render(width(), Paint::stdout()));
     }
@@ -260,7 +239,7 @@ fn names(groups: &[(Target, Vec<Value>)], meshes: bool) -> String {
     for (target, resources) in groups {
         let kind = target.kind.name.to_lowercase();
         for resource in resources {
-            let (mesh, name) = (resource::text(resource, "/mesh"), resource::text(resource, "/name"));
+            let (mesh, name) = (meta(resource).mesh, meta(resource).name);
             out += &match meshes && target.kind.is_in_mesh() {
                 true => format!("{kind}/{mesh}/{name}\n"),
                 false => format!("{kind}/{name}\n"),

@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use clap::Args;
 use hyper::http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
+use ursa_api::index::Index;
 use ursa_ctl_client::client::{runtime, tls_config};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_runtime::error::Chain;
@@ -23,7 +24,6 @@ use ursa_runtime::lease::within;
 use ursa_runtime::{CancellationToken, Tasks, serve};
 
 use crate::access::Access;
-use crate::resource::text;
 use crate::terminal::{note, print};
 
 /// If a node does not respond within this time, the next node is tried in parallel.
@@ -63,8 +63,7 @@ struct Forwarder {
 impl Gui {
     pub fn run(&self) -> Result<()> {
         let context = self.access.resolve()?;
-        let index = self.access.open()?.get("/")?;
-        if text(&index, "/gui").is_empty() {
+        if self.access.open()?.read_as::<Index>("/")?.gui.is_empty() {
             return Err(Error::failed("this control plane has no GUI: it is of an earlier version"));
         }
         let tls = Arc::unwrap_or_clone(tls_config(&context)?);

@@ -1,17 +1,19 @@
 //! `ursactl inspect`: shows who may call whom, and which policy decides it.
 use clap::Args;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::{Client, PAGE};
+use ursa_api::inspect::{InboundRules, Layout, Meta, Port, Rule, Rules};
+use ursa_ctl_client::client::{Client, PAGE, typed};
 use ursa_ctl_client::error::{Error, Result};
+use ursa_model::kind::{caller::SpiffeIdMatchType, dataplane_insight::DataplaneInsight, mesh_traffic_permission::Access};
 use ursa_model::on_demand::Loaded;
 
 use super::get::{ListOptions, show};
 use super::why::verdicts as verdicts_of;
 use crate::access::InMesh;
 use crate::kinds::{Kind, Kinds, Target};
-use crate::resource::{items, json as as_json, text};
+use crate::resource::{WORKLOAD, ZONE, json as as_json, label, meta};
 use crate::table::{Cell, Table};
-use crate::terminal::{Colour, Paint, note, print, print_data, safe, width};
+use crate::terminal::{Colour, Paint, note, print, print_data, safe, warn, width};
 
 mod envoy;
 
@@ -89,12 +91,14 @@ impl Inspect {
         if self.json {
             return print_data(&as_json(&json!({"rules": rules, "layout": layout, "destinations": loaded}))?);
         }
+        let (rules, layout): (Rules, Layout) = (typed(&rules)?, typed(&layout)?);
         let paint = Paint::stdout();
         let mut out = format!("{}\n", paint.paint(Colour::Bold, &safe(title)));
         // The global control plane knows whether the proxy has a certificate, but only the zone knows the proxy's SPIFFE ID.
         let overview = client.get(&format!("{path}/_overview"))?;
-        let certified = !text(&overview, "/dataplaneInsight/mTLS/issuedBackend").is_empty();
-        let identity = match text(&layout, "/spiffeId") {
+        let insight: Option<DataplaneInsight> = typed(&overview["dataplaneInsight"])?;
+        let certified = insight.unwrap_or_default().mtls.is_some_and(|mtls| !mtls.issued_backend.is_empty());
+        let identity = match layout.spiffe_id.as_deref().unwrap_or_default() {
             "" if certified => "it has a certificate; ask the control plane of its zone for the identity",
             "" => "none: its traffic is in plain text",
             id => id,
@@ -115,23 +119,21 @@ impl Inspect {
         };
         out += &section("Who may call it", callers(&rules), nobody);
         let loaded = loaded.filter(|loaded| loaded.on_demand);
-        let outbounds = items(&layout, "/outbounds").iter().filter_map(|outbound| match &loaded {
-            Some(loaded) => Some((outbound, cause(loaded, text(outbound, "/kri"))?)),
+        let outbounds = layout.outbounds.iter().filter_map(|outbound| match &loaded {
+            Some(loaded) => Some((outbound, cause(loaded, &outbound.kri)?)),
             None => Some((outbound, "")),
         });
-        let (outbounds, causes): (Vec<&Value>, Vec<&str>) = outbounds.unzip();
-        let services: Vec<&str> = outbounds.iter().map(|outbound| text(outbound, "/kri")).collect();
+        let (outbounds, causes): (Vec<&Port>, Vec<&str>) = outbounds.unzip();
+        let services: Vec<&str> = outbounds.iter().map(|outbound| outbound.kri.as_str()).collect();
         let verdicts = Some(services.as_slice()).filter(|services| services.len() <= SERVICES);
-        let verdicts = verdicts.and_then(|services| verdicts_of(client, &target.mesh, text(&overview, "/name"), services));
+        let verdicts = verdicts.and_then(|services| verdicts_of(client, &target.mesh, meta(&overview).name, services));
         out += &section("Destinations", destinations(&outbounds, &causes, verdicts.as_deref()), "Nothing.");
         if loaded.is_some() {
             out += "Other services are loaded at their first call.\n";
         }
         out += &section("Policies that apply", policies(&rules), "None.");
         print(&out)?;
-        for warning in items(&rules, "/warnings") {
-            crate::terminal::warn(warning.as_str().unwrap_or_default());
-        }
+        rules.warnings.iter().for_each(|warning| warn(warning));
         Ok(())
     }
 
@@ -149,8 +151,8 @@ impl Inspect {
         let kind: &Kind = kinds.find("Dataplane")?;
         let mut table = Table::new(["PROXY", "PORT", "CALLER", "", "BY"]);
         for proxy in proxies.iter().take(PROXIES) {
-            let name = text(proxy, "/name");
-            let rules = client.get(&format!("{}/_rules", kind.item(&target.mesh, name)))?;
+            let name = meta(proxy).name;
+            let rules = client.read_as(&format!("{}/_rules", kind.item(&target.mesh, name)))?;
             let all = permissions(&rules);
             if all.is_empty() {
                 table.row([name.into(), "".into(), "nobody, or everybody if it has no identity".into()]);
@@ -177,48 +179,37 @@ impl Inspect {
         }
         let mut table = Table::new(["PROXY", "ZONE", "WORKLOAD"]);
         for proxy in &proxies {
-            let label = |name| crate::resource::label(proxy, name);
-            table.row([
-                text(proxy, "/name").into(),
-                label("kuma.io/zone").into(),
-                label("kuma.io/workload").into(),
-            ]);
+            table.row([meta(proxy).name, label(proxy, ZONE), label(proxy, WORKLOAD)].map(Cell::from));
         }
         print(&table.without_empty().render(width(), Paint::stdout()))
     }
 }
 
-fn by(origins: &[Value]) -> String {
-    let names = origins.iter().map(|origin| {
-        let meta = origin.get("resourceMeta").unwrap_or(origin);
-        text(meta, "/name")
-    });
-    let mut names: Vec<&str> = names.collect();
+/// Lists the policies from which the rules come.
+fn by<'a>(rules: impl IntoIterator<Item = &'a Rule>) -> String {
+    names(rules.into_iter().flat_map(|rule| &rule.origin).map(|origin| &origin.resource_meta))
+}
+
+fn names<'a>(policies: impl IntoIterator<Item = &'a Meta>) -> String {
+    let mut names = Vec::from_iter(policies.into_iter().map(|policy| policy.name.as_str()));
     names.dedup();
     names.join(", ")
 }
 
 /// Returns a row for each permission entry: port, caller, decision, and the policy that made the decision.
-fn permissions(rules: &Value) -> Vec<[String; 4]> {
+fn permissions(rules: &Rules) -> Vec<[String; 4]> {
     let mut found = Vec::new();
-    let of_kind = items(rules, "/rules").iter().filter(|rules| text(rules, "/type") == PERMISSION);
-    for inbound in of_kind.flat_map(|rules| items(rules, "/inboundRules")) {
-        let port = inbound["inbound"]["port"].to_string();
-        for rule in items(inbound, "/rules") {
-            let by = by(items(rule, "/origin"));
-            for conf in items(rule, "/conf") {
-                if conf.get("externalAuth").is_some() {
-                    found.push([port.clone(), "everybody".to_owned(), "checked by a service".to_owned(), by.clone()]);
-                }
-                for (field, how) in [
-                    ("deny", "denied"),
-                    ("allow", "allowed"),
-                    ("allowWithShadowDeny", "allowed, would be denied"),
-                ] {
-                    for matching in items(conf, &format!("/{field}")) {
-                        found.push([port.clone(), caller(matching), how.to_owned(), by.clone()]);
-                    }
-                }
+    let of_kind = rules.rules.iter().filter(|rules| rules.kind == PERMISSION);
+    for InboundRules { inbound, rules } in of_kind.flat_map(|rules| &rules.inbound_rules) {
+        for (rule, conf) in rules.iter().flat_map(|rule| rule.conf.iter().map(move |conf| (rule, conf))) {
+            let row = |caller: &str, how: &str| [inbound.port.to_string(), caller.to_owned(), how.to_owned(), by([rule])];
+            found.extend(conf.get("externalAuth").map(|_| row("everybody", "checked by a service")));
+            for (list, how) in [
+                ("deny", "denied"),
+                ("allow", "allowed"),
+                ("allowWithShadowDeny", "allowed, would be denied"),
+            ] {
+                found.extend(conf[list].as_array().into_iter().flatten().map(|entry| row(&caller(entry), how)));
             }
         }
     }
@@ -226,26 +217,24 @@ fn permissions(rules: &Value) -> Vec<[String; 4]> {
 }
 
 /// Formats a permission entry: the callers that it matches and, if it is limited to certain requests, those requests.
+/// An entry with a condition that this version does not know is printed as JSON, so that it does not seem to match more.
 fn caller(entry: &Value) -> String {
-    let access = serde_json::from_value::<ursa_model::kind::mesh_traffic_permission::Access>(entry.clone());
-    match access.ok().filter(|access| access.names_requests()) {
-        Some(access) => format!("{}: {}", identity(&serde_json::json!(access.caller())), access.requests()),
-        None => identity(entry),
+    let Some(access) = typed::<Access>(entry).ok().filter(|access| json!(access) == *entry) else {
+        return entry.to_string();
+    };
+    let identity = match &access.spiffe_id {
+        Some(id) if id.kind == SpiffeIdMatchType::Prefix => format!("{}*", id.value),
+        Some(id) => id.value.clone(),
+        None if access.sni.is_some() => json!(access.caller()).to_string(),
+        None => "everybody".to_owned(),
+    };
+    match access.names_requests() {
+        true => format!("{identity}: {}", access.requests()),
+        false => identity,
     }
 }
 
-/// Formats a caller match as `spiffe://…`, with a trailing star for a prefix match.
-fn identity(matching: &Value) -> String {
-    let id = &matching["spiffeID"];
-    match (text(id, "/type"), text(id, "/value")) {
-        (_, "") if matching.as_object().is_some_and(serde_json::Map::is_empty) => "everybody".to_owned(),
-        (_, "") => matching.to_string(),
-        ("Prefix", value) => format!("{value}*"),
-        (_, value) => value.to_owned(),
-    }
-}
-
-fn callers(rules: &Value) -> Table {
+fn callers(rules: &Rules) -> Table {
     let mut table = Table::new(["PORT", "CALLER", "", "BY"]);
     for row in permissions(rules) {
         table.row(row.iter().map(Cell::from));
@@ -264,18 +253,18 @@ fn cause(loaded: &Loaded, port: &str) -> Option<&'static str> {
 
 /// Formats a proxy's destinations. For each outbound, `causes` says why the proxy has loaded it, and `verdicts` says whether
 /// calls to it work.
-fn destinations(outbounds: &[&Value], causes: &[&str], verdicts: Option<&[String]>) -> Table {
+fn destinations(outbounds: &[&Port], causes: &[&str], verdicts: Option<&[String]>) -> Table {
     let mut table = Table::new(["SERVICE", "ZONE", "PORT", "PROTOCOL", "LOADED BECAUSE", "WORKS"]).with_text();
     for (number, outbound) in outbounds.iter().enumerate() {
         // A KRI has the form kri_<type>_<mesh>_<zone>_<namespace>_<name>_<section>.
-        let kri: Vec<&str> = text(outbound, "/kri").split('_').collect();
+        let kri: Vec<&str> = outbound.kri.split('_').collect();
         let of = |index: usize| kri.get(index).copied().unwrap_or_default();
         let verdict = verdicts.and_then(|verdicts| verdicts.get(number));
         table.row([
             of(5).into(),
             of(3).into(),
-            outbound["port"].to_string().into(),
-            text(outbound, "/protocol").into(),
+            outbound.port.to_string().into(),
+            outbound.protocol.as_deref().unwrap_or_default().into(),
             causes.get(number).copied().unwrap_or_default().into(),
             verdict.map_or_else(Cell::default, Cell::from),
         ]);
@@ -284,35 +273,19 @@ fn destinations(outbounds: &[&Value], causes: &[&str], verdicts: Option<&[String
 }
 
 /// Lists each policy type with where it applies and the policies that contribute to it.
-fn policies(rules: &Value) -> Table {
+fn policies(rules: &Rules) -> Table {
     let mut table = Table::new(["TYPE", "WHERE", "FROM"]);
-    for of_kind in items(rules, "/rules") {
-        let kind = text(of_kind, "/type");
-        for rule in items(of_kind, "/toResourceRules") {
-            let to = match text(rule, "/resourceMeta/type") {
-                "Mesh" => "every call".to_owned(),
-                _ => format!(
-                    "calls to {} {}",
-                    text(rule, "/resourceMeta/name"),
-                    text(rule, "/resourceSectionName")
-                ),
-            };
-            table.row([kind.into(), to.trim_end().into(), by(items(rule, "/origin")).into()]);
+    for of_kind in &rules.rules {
+        let mut row = |place: &str, from: String| table.row([of_kind.kind.as_str(), place.trim_end(), &from].map(Cell::from));
+        for to in &of_kind.to_resource_rules {
+            let place = format!("calls to {} {}", to.resource_meta.name, to.resource_section_name);
+            row(if to.resource_meta.kind == "Mesh" { "every call" } else { &place }, by([&to.rule]));
         }
-        for inbound in items(of_kind, "/inboundRules") {
-            let origins: Vec<Value> = items(inbound, "/rules")
-                .iter()
-                .flat_map(|rule| items(rule, "/origin"))
-                .cloned()
-                .collect();
-            table.row([
-                kind.into(),
-                format!("inbound {}", inbound["inbound"]["port"]).into(),
-                by(&origins).into(),
-            ]);
+        for InboundRules { inbound, rules } in &of_kind.inbound_rules {
+            row(&format!("inbound {}", inbound.port), by(rules));
         }
-        if let Some(rule) = of_kind.get("proxyRule") {
-            table.row([kind.into(), "the proxy".into(), by(items(rule, "/origin")).into()]);
+        if let Some(rule) = &of_kind.proxy_rule {
+            row("the proxy", names(&rule.origin));
         }
     }
     table

@@ -4,17 +4,17 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
+use ursa_api::{history::Name, writes::RolloutResult};
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_model::kind::rollout::{Phase, RolloutStatus};
 
 use super::apply::warnings;
-use ursa_model::kind::rollout::Phase;
-
 use crate::access::InMesh;
 use crate::documents::{Document, ROLLOUT_ANNOTATIONS};
 use crate::durations::age;
 use crate::kinds::part;
-use crate::resource::{self, items, text};
+use crate::resource::{self, meta, status};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, Progress, note, print, print_data, safe, warn, width};
 use crate::views::phase;
@@ -101,11 +101,11 @@ impl InWaves {
         request["name"] = json!(self.rollout_name.as_deref().unwrap_or_default());
         let answer = client.call(Method::POST, &collection(mesh), Some(&request))?.body;
         warnings(&answer);
-        let name = text(&answer, "/name");
+        let RolloutResult { name, status, .. } = typed(&answer)?;
         if self.follow {
-            return follow(client, mesh, name);
+            return follow(client, mesh, &name);
         }
-        print(&line(name, text(&answer, "/status/message")))?;
+        print(&line(&name, &status.unwrap_or_default().message))?;
         note(&format!("Watch it with `ursactl rollout status {name} --mesh {mesh} --follow`."));
         Ok(())
     }
@@ -170,7 +170,7 @@ fn line(name: &str, message: &str) -> String {
 }
 
 fn is_active(rollout: &Value) -> bool {
-    matches!(text(rollout, "/status/phase"), "Running" | "Paused")
+    status(rollout).is_some_and(|status: RolloutStatus| status.phase.is_active())
 }
 
 /// The running and paused rollouts of a mesh. Empty if the control plane has no rollouts.
@@ -184,9 +184,11 @@ pub(crate) fn active(client: &mut Client, mesh: &str) -> Result<Vec<Value>> {
 
 /// Returns the name of the rollout that changes a resource. Pass the rollouts of the resource's mesh.
 pub(crate) fn changing(rollouts: &[Value], kind: &str, name: &str) -> Option<String> {
-    let is_meant = |change: &Value| text(change, "/type") == kind && text(change, "/name") == name;
-    let found = rollouts.iter().find(|rollout| items(rollout, "/spec/changes").iter().any(is_meant));
-    found.map(|rollout| safe(text(rollout, "/name")))
+    // The model's `Change` would refuse a kind that only a later version knows.
+    let changes = |rollout: &Value| typed::<Vec<Name>>(&rollout["spec"]["changes"]).unwrap_or_default();
+    let is_meant = |change: &Name| change.kind == kind && change.name == name;
+    let found = rollouts.iter().find(|rollout| changes(rollout).iter().any(is_meant));
+    found.map(|rollout| safe(meta(rollout).name))
 }
 
 /// Returns the given rollout name, or else the name of the only active rollout.
@@ -195,13 +197,7 @@ fn chosen(client: &mut Client, mesh: &str, name: Option<&String>) -> Result<Stri
         return Ok(name.clone());
     }
     let all = client.list(&collection(mesh), usize::MAX)?;
-    match all
-        .iter()
-        .filter(|rollout| is_active(rollout))
-        .map(|rollout| text(rollout, "/name"))
-        .collect::<Vec<_>>()
-        .as_slice()
-    {
+    match Vec::from_iter(all.iter().filter(|one| is_active(one)).map(|one| meta(one).name)).as_slice() {
         [] => Err(Error::new(
             Exit::NotFound,
             format!("no rollout is running in mesh {mesh}; `ursactl rollout status` shows those that have ended"),
@@ -255,7 +251,8 @@ impl Rollout {
         let (mut client, mesh) = one.place.open()?;
         let name = chosen(&mut client, &mesh, one.name.as_ref())?;
         let answer = client.call(Method::POST, &format!("{}/{}/{action}", collection(&mesh), part(&name)), None)?;
-        print(&line(&name, text(&answer.body, "/status/message")))
+        let result: RolloutResult = typed(&answer.body)?;
+        print(&line(&name, &result.status.unwrap_or_default().message))
     }
 }
 
@@ -294,10 +291,10 @@ impl Status {
     /// Lists the rollouts: active ones first, then the newest.
     fn list(&self, client: &mut Client, mesh: &str) -> Result<()> {
         let mut stored = client.list(&collection(mesh), usize::MAX)?;
-        stored.sort_by_key(|rollout| std::cmp::Reverse((is_active(rollout), crate::durations::parse(text(rollout, "/modificationTime")))));
+        stored.sort_by_key(|rollout| std::cmp::Reverse((is_active(rollout), crate::durations::parse(meta(rollout).modification_time))));
         let all = stored
             .iter()
-            .map(|rollout| progress(client, mesh, text(rollout, "/name")))
+            .map(|rollout| progress(client, mesh, meta(rollout).name))
             .collect::<Result<Vec<_>>>()?;
         if self.json {
             return print_data(&resource::json(&json!({"items": all}))?);
@@ -312,7 +309,7 @@ impl Status {
         for now in &all {
             table.row([
                 Cell::from(&now.name),
-                phase(&format!("{:?}", now.phase)),
+                phase(now.phase),
                 age(&now.since).into(),
                 Cell::from(&now.summary),
             ]);

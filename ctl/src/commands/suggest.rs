@@ -2,13 +2,14 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use ursa_api::index::Index;
 use ursa_ctl_client::error::{Exit, Result};
 use ursa_diagnosis::suggest::{Suggestions, SuggestionsBody};
 
 use crate::access::InMesh;
 use crate::durations::in_words;
 use crate::kinds::part;
-use crate::resource::{text, yaml};
+use crate::resource::yaml;
 use crate::terminal::{line, print_data, warn};
 use crate::wait::duration;
 
@@ -36,7 +37,7 @@ enum What {
 impl Suggest {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
-        let index = client.get("/")?;
+        let index: Index = client.read_as("/")?;
         let what = match self.what {
             What::Permissions => "permissions",
             What::Timeouts => "timeouts",
@@ -48,7 +49,7 @@ impl Suggest {
             Exit::NotFound => error.about(format!("suggestions for mesh {mesh}")),
             _ => error,
         })?;
-        let doubts = doubts(&answer, window, text(&index, "/zone"));
+        let doubts = doubts(&answer, window, &index.zone.unwrap_or_default());
         // Print the warnings to standard error too, because standard output is usually redirected to a file.
         doubts.iter().for_each(|doubt| warn(doubt));
         print_data(&document(self.what, &answer, &doubts)?)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
+use ursa_api::lists::Page;
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_diagnosis::incident::{Incident, Incidents};
@@ -91,7 +92,7 @@ impl Traffic {
             };
         }
         let (picture, alarms) = ask(&mut client, &question)?;
-        if picture["edgeCount"] == 0 {
+        if typed::<TrafficSummary>(&picture)?.edge_count == 0 {
             self.require_service(&mut client, &mesh)?;
         }
         if self.json {
@@ -126,7 +127,7 @@ impl Traffic {
             part(mesh),
             part(name)
         );
-        if names.contains(&name) || client.get(&callers)?["total"] != 0 {
+        if names.contains(&name) || client.read_as::<Page<Value>>(&callers)?.total != 0 {
             return Ok(());
         }
         let hint = nearest(name, &names)

@@ -7,12 +7,13 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Result};
 
-use super::get::{Format, ListOptions, filters};
+use super::get::{ListOptions, filters};
+use crate::format::Format;
 use crate::kinds::{Kind, Target, part};
-use crate::resource::{self, text};
+use crate::resource::{self, NAMESPACE, label, meta};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, print, print_data, width};
 use crate::views;
@@ -31,28 +32,33 @@ enum WatchEvent {
     Deleted(Key),
 }
 
+/// A message of the control plane's stream of changes.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Message {
+    event: String,
+    resource: Value,
+    total: Option<u64>,
+}
+
 fn key(resource: &Value) -> Key {
-    (text(resource, "/mesh").to_owned(), text(resource, "/name").to_owned())
+    (meta(resource).mesh.to_owned(), meta(resource).name.to_owned())
 }
 
 /// Watches a list and sends its events to `news`. Returns the error that ended the watch.
 fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<WatchEvent>>) -> Error {
     let mut listed = BTreeMap::new();
     let ended = client.follow(path, |message| {
-        let resource = || (key(&message["resource"]), message["resource"].clone());
-        let told = match text(message, "/event") {
+        let Message { event, resource, total } = typed(message)?;
+        let told = match event.as_str() {
             "item" => {
-                let (key, resource) = resource();
-                listed.insert(key, resource);
+                listed.insert(key(&resource), resource);
                 return Ok(());
             }
             // A `mark` message with a `total` field ends the initial list. Other `mark` messages only report that nothing has changed.
-            "mark" if message["total"].is_u64() => WatchEvent::Listed(std::mem::take(&mut listed)),
-            "put" => {
-                let (key, resource) = resource();
-                WatchEvent::Put(key, resource)
-            }
-            "delete" => WatchEvent::Deleted(resource().0),
+            "mark" if total.is_some() => WatchEvent::Listed(std::mem::take(&mut listed)),
+            "put" => WatchEvent::Put(key(&resource), resource),
+            "delete" => WatchEvent::Deleted(key(&resource)),
             _ => return Ok(()),
         };
         // Sending fails only if the receiver was dropped, which means that the program is exiting.
@@ -97,7 +103,7 @@ pub(crate) fn watch(client: &mut Client, targets: Vec<Target>, shown: &ListOptio
             let _ = news.send(Err(reason));
         });
     }
-    let mut screen = Screen::new(shown.output, &kind, mesh.is_empty(), has_overview);
+    let mut screen = Screen::new(&shown.output, &kind, mesh.is_empty(), has_overview);
     let wanted = |key: &Key| names.is_empty() || names.contains(&key.1);
     for news in told {
         let news = match news? {
@@ -109,7 +115,7 @@ pub(crate) fn watch(client: &mut Client, targets: Vec<Target>, shown: &ListOptio
                 // Fetch this one resource through the list route, because only that route can filter by label.
                 let path = format!("{}/_overview?name={}{labels}", kind.list(&key.0), part(&key.1));
                 let found = client.list(&path, usize::MAX)?;
-                match found.into_iter().find(|resource| text(resource, "/name") == key.1) {
+                match found.into_iter().find(|resource| meta(resource).name == key.1) {
                     Some(resource) => WatchEvent::Put(key, resource),
                     None => WatchEvent::Deleted(key),
                 }
@@ -128,7 +134,7 @@ pub(crate) fn watch(client: &mut Client, targets: Vec<Target>, shown: &ListOptio
 
 /// The resources that have been printed, and the table layout.
 struct Screen<'a> {
-    output: Format,
+    output: &'a Format,
     kind: &'a Kind,
     has_overview: bool,
     head: Vec<&'static str>,
@@ -138,9 +144,9 @@ struct Screen<'a> {
 }
 
 impl<'a> Screen<'a> {
-    fn new(output: Format, kind: &'a Kind, meshes: bool, has_overview: bool) -> Self {
+    fn new(output: &'a Format, kind: &'a Kind, meshes: bool, has_overview: bool) -> Self {
         // A watch reports changes of resources, and the revision that a proxy runs is not a part of its resource.
-        let mut head = views::head(kind, meshes, output == Format::Wide);
+        let mut head = views::head(kind, meshes, *output == Format::Wide);
         head.retain(|column| *column != "REVISION");
         Self {
             output,
@@ -158,11 +164,7 @@ impl<'a> Screen<'a> {
         let gone: Vec<Key> = self.known.keys().filter(|key| !all.contains_key(*key)).cloned().collect();
         gone.iter().try_for_each(|key| self.delete(key))?;
         // The columns cannot change later, so the first list decides whether the table has a namespace column.
-        if !self.is_listed
-            && all
-                .values()
-                .all(|resource| resource::label(resource, resource::NAMESPACE).is_empty())
-        {
+        if !self.is_listed && all.values().all(|resource| label(resource, NAMESPACE).is_empty()) {
             self.head.retain(|column| *column != "NAMESPACE");
         }
         let is_new = |(key, resource): &(Key, Value)| !self.known.get(key).is_some_and(|known| self.is_same(known, resource));
@@ -224,12 +226,13 @@ impl<'a> Screen<'a> {
         }
         for (change, resource) in rows {
             let is_deleted = *change == "deleted";
-            let name = format!("{}/{}", self.kind.name.to_lowercase(), text(resource, "/name"));
+            let name = format!("{}/{}", self.kind.name.to_lowercase(), meta(resource).name);
             match self.output {
                 Format::Json => {
                     let event = if is_deleted { "delete" } else { "put" };
                     print_data(&format!("{}\n", json!({"event": event, "resource": resource})))?;
                 }
+                Format::JsonPath(template) => print_data(&template.render(resource)?)?,
                 Format::Yaml if is_deleted => print_data(&format!("# {} is deleted\n---\n", line(&name)))?,
                 Format::Yaml => print_data(&(resource::yaml(resource)? + "---\n"))?,
                 _ => print(&format!("{}{}\n", line(&name), if is_deleted { " deleted" } else { "" }))?,

@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
 use ursa_api::applied::{Applied, ZoneState};
+use ursa_api::{lists::List, writes::EnrolmentToken};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Exit, Result};
 use ursa_diagnosis::health::State;
@@ -16,7 +17,7 @@ use crate::access::Access;
 use crate::durations::age;
 use crate::health::{self, Overview};
 use crate::kinds::part;
-use crate::resource::text;
+use crate::resource::meta;
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, width};
 use crate::wait::duration;
@@ -91,12 +92,9 @@ impl Zone {
         }
         let body = json!({"name": enroll.zone, "validFor": format!("{}s", enroll.valid_for.as_secs()), "replace": enroll.replace, "addresses": addresses});
         let answer = Client::new(&context)?.call(Method::POST, "/enrolments", Some(&body))?.body;
-        print(&format!("{}\n", line(text(&answer, "/token"))))?;
-        note(&format!(
-            "The token lets one machine join as zone {}, until {}.",
-            enroll.zone,
-            text(&answer, "/expires")
-        ));
+        let (EnrolmentToken { token, expires, .. }, zone) = (typed(&answer)?, &enroll.zone);
+        print(&format!("{}\n", line(&token)))?;
+        note(&format!("The token lets one machine join as zone {zone}, until {expires}."));
         Ok(())
     }
 }
@@ -127,7 +125,7 @@ impl Zones {
             Err(error) => return Err(error),
         };
         let drains: Vec<drain::Status> = match client.get("/zones/_drains") {
-            Ok(list) => typed(&list["items"])?,
+            Ok(list) => typed::<List<_>>(&list)?.items,
             Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) => Vec::new(),
             Err(error) => return Err(error),
         };
@@ -140,10 +138,10 @@ fn table(zones: &[Value], applied: &Applied, drains: &[drain::Status]) -> Table 
     for zone in zones {
         let overview = Overview::of(zone);
         let (health, connection) = (overview.health(), overview.open_connection());
-        let progress = applied.zones.iter().find(|other| other.name == text(zone, "/name"));
-        let drain = drains.iter().find(|drain| drain.zone == text(zone, "/name"));
+        let progress = applied.zones.iter().find(|other| other.name == meta(zone).name);
+        let drain = drains.iter().find(|drain| drain.zone == meta(zone).name);
         table.row([
-            Cell::from(text(zone, "/name")),
+            Cell::from(meta(zone).name),
             health::cell(health.state),
             drain.map_or_else(Cell::default, drained),
             progress.map_or_else(Cell::default, |progress| behind(progress, applied.revision, health.state)),

@@ -8,9 +8,11 @@ use axum::http::StatusCode;
 use serde_json::json;
 
 mod bed;
+mod kubectl;
 mod mock;
 mod prune;
 mod rollouts;
+mod versions;
 
 use bed::Bed;
 use mock::types;

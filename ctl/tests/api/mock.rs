@@ -142,6 +142,10 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
             )
         }
         ("POST", "/changesets") if api.has_changesets => {
+            let result = |changes: Vec<Value>, warnings: &[&str]| {
+                let is_dry = uri.query().is_some();
+                json!({"history": "h", "revision": 1, "dryRun": is_dry, "changes": changes, "warnings": warnings})
+            };
             let asked: Value = serde_json::from_slice(&body).unwrap();
             if asked["delete"].is_array() {
                 // Simulate the deletion of a mesh that contains all resources: report every stored resource as deleted.
@@ -149,7 +153,7 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
                     .resources
                     .values()
                     .map(|one| json!({"operation": "delete", "type": one["type"], "mesh": one["mesh"], "name": one["name"]}));
-                return axum::Json(json!({"changes": gone.collect::<Vec<_>>()})).into_response();
+                return axum::Json(result(gone.collect(), &[])).into_response();
             }
             let all: Vec<Value> = serde_json::from_value(asked).unwrap();
             if all.iter().any(|one| one["spec"]["bad"] == true) {
@@ -175,7 +179,7 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
                 }
             }
             api.revision += u64::from(uri.query().is_none());
-            (StatusCode::OK, json!({"changes": changes, "warnings": ["mind this"]}))
+            (StatusCode::OK, result(changes, &["mind this"]))
         }
         ("DELETE", path) => match api.resources.remove(path) {
             Some(_) => (StatusCode::OK, json!({})),

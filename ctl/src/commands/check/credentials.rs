@@ -2,10 +2,11 @@
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 use ursa_diagnosis::{Finding, Verdict, check::plane};
+use ursa_model::kind::mesh_trust::MeshTrust;
 use ursa_pki::Bundle;
 
 use super::Facts;
-use crate::resource::{items, text};
+use crate::resource::spec;
 
 /// Warn this long before a certificate expires, which leaves time to get a new one.
 const SOON: Duration = Duration::seconds(plane::CERTIFICATE_NOTICE);
@@ -44,9 +45,10 @@ pub(super) fn authorities(facts: &Facts) -> Vec<Finding> {
         facts.context.ca.as_str(),
         "Give the control plane a new CA, then `ursactl login`",
     )];
-    let trusts = facts.items("/meshtrusts").iter().flat_map(|trust| {
-        let title = format!("A CA of trust domain {}", text(trust, "/spec/trustDomain"));
-        let pems = items(trust, "/spec/caBundles").iter().map(|bundle| text(bundle, "/pem/value"));
+    let trusts: Vec<MeshTrust> = facts.items("/meshtrusts").iter().filter_map(spec).collect();
+    let trusts = trusts.iter().flat_map(|trust| {
+        let title = format!("A CA of trust domain {}", trust.trust_domain);
+        let pems = trust.ca_bundles.iter().flat_map(|bundle| &bundle.pem).map(|pem| pem.value.as_str());
         pems.map(move |pem| (title.clone(), pem, "Give its MeshIdentity a new CA"))
     });
     // The control plane reports its own CA if that expires soon.

@@ -2,16 +2,18 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use ursa_api::index::Index;
+use ursa_ctl_client::client::typed;
 use ursa_diagnosis::{Finding, Verdict, check, listed};
 use ursa_model::kind::dataplane_insight::{BEHIND_AFTER, LagCause};
 
 use super::Facts;
 use crate::health::Overview;
-use crate::resource::{label, text};
+use crate::resource::{ZONE, display_name, label};
 
 pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
     let all = facts.items("/meshidentities");
-    let statuses = all.iter().map(|identity| (name(identity), &identity["status"]));
+    let statuses = all.iter().map(|identity| (display_name(identity), &identity["status"]));
     let mut found = facts.of_itself("identities", || Some(check::unready_identities(statuses)));
     // A global control plane does not see the status of a MeshIdentity in the zones. If a zone's own checks are not known, use its events.
     let report = facts.health.as_ref().filter(|report| report.checks_itself);
@@ -25,14 +27,6 @@ pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
         found.push(Finding::new(Verdict::Warning, message, advice));
     }
     found
-}
-
-/// The display name, or the stored name if there is none.
-pub(super) fn name(resource: &Value) -> &str {
-    match label(resource, "kuma.io/display-name") {
-        "" => text(resource, "/name"),
-        name => name,
-    }
 }
 
 pub(super) fn connections(facts: &Facts) -> Vec<Finding> {
@@ -57,11 +51,11 @@ fn refusing(facts: &Facts) -> Vec<Finding> {
     let now = lagging.filter(|proxy| proxy.cause == LagCause::Refused && proxy.seconds <= BEHIND_AFTER.as_secs());
     let now: Vec<&str> = now.map(|proxy| proxy.name.as_str()).collect();
     // A zone of an earlier version only counts the refusals since a proxy connected.
-    let is_unknown = |proxy: &&Value| !zones.iter().any(|zone| zone.zone == label(proxy, "kuma.io/zone"));
+    let is_unknown = |proxy: &&Value| !zones.iter().any(|zone| zone.zone == label(proxy, ZONE));
     let others = facts.items("/dataplanes/_overview").iter().filter(is_unknown);
     let earlier: Vec<&str> = others
         .filter(|proxy| Overview::of(proxy).open_connection().refused > 0)
-        .map(name)
+        .map(display_name)
         .collect();
     let all = [
         (now, "refuse a part of their configuration"),
@@ -106,18 +100,18 @@ fn numbers(version: &str) -> Vec<u64> {
 
 /// Finds proxies that are older than the control plane of their zone.
 pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
-    let own = facts.get("/").map_or("", |index| text(index, "/version"));
+    let index: Index = facts.get("/").and_then(|index| typed(index).ok()).unwrap_or_default();
     let zones = facts.overviews("/zones/_overview");
     // A disconnected zone counts with its last version, because the global control plane may be newer.
     let zones: BTreeMap<&str, String> = zones.map(|(name, zone)| (name, zone.connection().version)).collect();
     let is_older = |proxy: &&Value| {
         let version = &Overview::of(proxy).open_connection().version;
-        let of_zone = zones.get(label(proxy, "kuma.io/zone")).map(String::as_str);
-        let wanted = of_zone.filter(|version| !version.is_empty()).unwrap_or(own);
+        let of_zone = zones.get(label(proxy, ZONE)).map(String::as_str);
+        let wanted = of_zone.filter(|version| !version.is_empty()).unwrap_or(&index.version);
         !version.is_empty() && numbers(version) < numbers(wanted)
     };
     let proxies = facts.items("/dataplanes/_overview");
-    let older: Vec<&str> = proxies.iter().filter(is_older).map(name).collect();
+    let older: Vec<&str> = proxies.iter().filter(is_older).map(display_name).collect();
     match (proxies.is_empty(), older.is_empty()) {
         (true, _) => Vec::new(),
         (false, true) => vec![Finding::ok("No proxy is older than its control plane")],

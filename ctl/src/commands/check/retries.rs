@@ -6,7 +6,7 @@ use ursa_diagnosis::{Finding, Verdict};
 
 use super::Facts;
 use crate::access::Access;
-use crate::resource::{label, text, written};
+use crate::resource::{DISPLAY_NAME, ZONE, label, meta, written};
 
 pub(super) const NAME: &str = "retries";
 
@@ -32,15 +32,15 @@ pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
 
 /// Returns a warning with the command that replaces `policy` by `updated`, if it is the initial policy whose name begins with `prefix`.
 pub(super) fn offer_update(facts: &Facts, policy: &Value, prefix: &str, problem: &str, updated: &Value) -> Option<Finding> {
-    let mesh = text(policy, "/mesh");
-    let (name, stored_name) = (format!("{prefix}-{mesh}"), text(policy, "/name"));
-    if stored_name != name && label(policy, "kuma.io/display-name") != name {
+    let mesh = meta(policy).mesh;
+    let (name, stored_name) = (format!("{prefix}-{mesh}"), meta(policy).name);
+    if stored_name != name && label(policy, DISPLAY_NAME) != name {
         return None;
     }
-    let message = format!("{} {name} of mesh {mesh} {problem}", text(policy, "/type"));
+    let message = format!("{} {name} of mesh {mesh} {problem}", meta(policy).kind);
     // The stored name differs from the display name if the policy was synced from another control plane. Only the control plane that
     // created a policy can change it.
-    let advice = match (stored_name == name, label(policy, "kuma.io/zone")) {
+    let advice = match (stored_name == name, label(policy, ZONE)) {
         (true, _) => command(updated, &facts.access),
         (false, "") => "Run `ursactl check` at the global control plane: it prints the command that updates the policy".to_owned(),
         (false, zone) => format!("Run `ursactl check` at zone {zone}: it prints the command that updates the policy"),

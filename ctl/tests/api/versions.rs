@@ -1,0 +1,46 @@
+//! Tests responses of other versions: with unknown fields and values, and with `null` for what is empty.
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+
+use crate::bed::Bed;
+use crate::mock::types;
+
+/// Runs a command that gets these responses. Returns its output with single spaces between the words.
+fn output(args: &[&str], responses: &[Value]) -> String {
+    let bed = Bed::new();
+    bed.api.lock().unwrap().first = responses.iter().map(|body| (StatusCode::OK, body.clone())).collect();
+    let done = bed.run(args);
+    assert_eq!(done.code, 0, "{}", done.err);
+    Vec::from_iter(done.out.split_whitespace()).join(" ")
+}
+
+#[test]
+fn a_resource_keeps_what_this_version_does_not_know() {
+    let policy = json!({"name": "a", "labels": null, "later": null, "spec": {"targetRef": {"kind": "MeshSubset", "tags": {"v": "1"}}}});
+    let responses = [types(), json!({"total": 1, "items": [policy]})];
+    assert_eq!(output(&["get", "mt"], &responses), "NAME TARGET a MeshSubset v=1");
+    assert_eq!(output(&["get", "mt", "-ojson"], &responses).parse::<Value>().unwrap(), responses[1]);
+}
+
+#[test]
+fn an_unknown_right_is_listed() {
+    let access = json!({"rules": [{"access": ["CREATE", "LATER"]}], "allowed": true});
+    let listed = output(&["auth", "whoami"], &[json!({"name": "me", "groups": null}), access.clone()]);
+    assert!(listed.ends_with("create, later all all"), "{listed}");
+    assert_eq!(output(&["auth", "can-i", "later"], &[access]), "yes");
+}
+
+#[test]
+fn a_permission_with_an_unknown_condition_does_not_seem_to_allow_everybody() {
+    let types = json!({"resources": [{"name": "Dataplane", "scope": "Mesh", "path": "dataplanes"}]});
+    let conf = json!({"allow": [{"later": 1}, {"spiffeID": {"type": "Prefix", "value": "spiffe://a/"}}]});
+    let rule = json!({"conf": [conf], "origin": [{"resourceMeta": {"name": "p", "labels": null}}]});
+    let inbound = json!({"inbound": {"port": 80}, "rules": [rule]});
+    let rules = json!({"rules": [{"type": "MeshTrafficPermission", "inboundRules": [inbound], "toResourceRules": null}]});
+    let text = output(
+        &["inspect", "proxy/a"],
+        &[types, json!({}), rules, json!({"outbounds": null}), json!({}), json!({})],
+    );
+    assert!(text.contains(r#"80 {"later":1} allowed p 80 spiffe://a/* allowed p"#), "{text}");
+    assert!(text.ends_with("MeshTrafficPermission inbound 80 p"), "{text}");
+}
