@@ -2,7 +2,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The response of `GET /zones/_applied`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Applied {
     pub history: String,
@@ -13,7 +13,7 @@ pub struct Applied {
 }
 
 /// How far one zone has received and stored the revisions of the global control plane.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ZoneState {
     pub name: String,

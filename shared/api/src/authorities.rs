@@ -7,7 +7,7 @@ use ursa_questions::survey::ZoneAuthorities;
 use ursa_traffic::picture::Missing;
 
 /// The response of `GET /meshes/MESH/_authorities`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Authorities {
     pub zones: Vec<ZoneAuthorities>,
@@ -17,7 +17,7 @@ pub struct Authorities {
 }
 
 /// The rotation of one MeshIdentity's CAs.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Rotation {
     pub identity: String,
@@ -32,10 +32,19 @@ pub struct Rotation {
 }
 
 /// The response of a dry run of `POST /meshes/MESH/meshidentities/NAME/_rotation`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Obstacles {
     pub dry_run: bool,
     pub waits_for: Vec<String>,
     pub without: BTreeSet<String>,
+}
+
+/// The response of a request that starts, changes or aborts a CA rotation.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct RotationResult {
+    pub step: Step,
+    pub message: String,
+    pub revision: u64,
 }

@@ -2,7 +2,7 @@
 use serde::{Deserialize, Serialize};
 
 /// A node's Raft log indexes. An unknown index is `None`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Logs {
     pub last_log: Option<u64>,
@@ -11,7 +11,7 @@ pub struct Logs {
 }
 
 /// The response of `GET /cluster`: the state of the responding node, and its view of the other nodes.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ClusterView {
     pub node_id: u64,
@@ -70,7 +70,7 @@ pub struct ClusterView {
 }
 
 /// One node of the control plane, as the responding node sees it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MemberView {
     pub id: u64,
@@ -122,7 +122,7 @@ pub struct MemberView {
 }
 
 /// The lowest and highest feature level that a node's software version supports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct FeatureLevels {
     pub min: u32,
@@ -130,7 +130,7 @@ pub struct FeatureLevels {
 }
 
 /// The response of `GET /encryption`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct EncryptionView {
     pub enabled: bool,
@@ -173,4 +173,17 @@ impl MemberView {
         let known = self.problem.as_deref().or(self.unreachable.as_deref());
         known.or((!self.healthy).then_some("it does not answer"))
     }
+}
+
+/// The response of a request that changes the members or the leader.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MemberResult {
+    pub id: u64,
+    /// `invited`, `promoted`, `removed`, `moved` or `leads`.
+    pub done: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub valid_until: Option<String>,
 }

@@ -4,7 +4,7 @@ use serde_json::Value;
 use ursa_model::{Kind, Labels, drain::Shift};
 
 /// The response of `GET /held-removals`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeletionList {
     pub total: usize,
@@ -15,7 +15,7 @@ pub struct DeletionList {
 }
 
 /// The pending deletions of one resource kind from one peer, as the REST API returns them.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeletionsView {
     /// The peer whose initial full sync lacked the resources. It is a zone's name or, at a zone control plane, `global`.
@@ -45,7 +45,7 @@ pub struct DeletionsView {
 
 /// The resources that one zone holds although the global control plane lacks them, as after a restore. `GET /zones/_held` returns one for
 /// each zone.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct HeldResources {
     pub zone: String,
@@ -59,7 +59,7 @@ pub struct HeldResources {
 }
 
 /// One resource that a zone holds although the global control plane lacks it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct HeldResource {
     #[serde(rename = "type")]
@@ -79,11 +79,12 @@ pub struct HeldResource {
     pub drain: Option<HeldDrain>,
     /// The labels and the spec. A zone sends them only for a restore, and the API never returns them.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     pub content: Option<(Labels, Value)>,
 }
 
 /// A drain that a zone still follows.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct HeldDrain {
     /// The drained zone.
@@ -93,7 +94,7 @@ pub struct HeldDrain {
 }
 
 /// The response of `POST /zones/_held/_restore`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Restored {
     /// The resources that the global control plane has stored, in words. After a dry run, those that it would store.
@@ -136,4 +137,13 @@ impl HeldResource {
         let is_policy = self.kind.parse::<Kind>().is_ok_and(|kind| kind.descriptor().policy.is_some());
         is_policy || self.drain.as_ref().is_some_and(|drain| drain.shift.percent > 0)
     }
+}
+
+/// The response of a request that confirms or cancels pending deletions.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct DeletionResult {
+    /// Number of pending deletions that this request confirmed.
+    pub confirmed: u64,
+    pub kept: bool,
 }

@@ -3,8 +3,9 @@ use serde::{Deserialize, Serialize};
 use ursa_state::events::{Event, EventDetails, Severity, Subject};
 
 /// One event. `time` is when it last happened, in RFC 3339.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
+#[schemars(rename = "Event")]
 pub struct EventBody {
     pub id: u64,
     pub time: String,

@@ -7,7 +7,7 @@ use ursa_model::ResourceKey;
 use ursa_state::Operation;
 
 /// The type and name of a resource.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Name {
     #[serde(rename = "type")]
@@ -35,7 +35,7 @@ impl fmt::Display for Name {
 }
 
 /// A change of one resource, without the resource's content.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ChangeSummary {
     /// `create`, `update` or `delete`.
@@ -59,7 +59,7 @@ impl ChangeSummary {
 }
 
 /// A change of one resource, with its content before and after. `R` lets a control plane serialize borrowed resources.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ChangeWithValues<R = Value> {
     #[serde(flatten)]
     pub named: ChangeSummary,
@@ -70,8 +70,9 @@ pub struct ChangeWithValues<R = Value> {
 }
 
 /// One item of `GET /_history`: the changes of a revision.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
+#[schemars(rename = "Revision")]
 pub struct Entry {
     pub revision: u64,
     pub time: String,
@@ -81,8 +82,8 @@ pub struct Entry {
     pub changes: Vec<ChangeSummary>,
 }
 
-/// The response of `POST /_rollback`. The changes are [`ChangeWithValues`] in a dry run, and otherwise [`ChangeSummary`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// The response of `POST /_rollback`. Only a dry run shows the resources' content.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RolledBack<T> {
     pub history: String,
@@ -104,10 +105,23 @@ pub struct RolledBack<T> {
 }
 
 /// A resource that a rollback skipped, although it differs from the target revision.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct SkippedResource {
     #[serde(flatten)]
     pub resource: Name,
     pub reason: String,
+}
+
+/// A response about a range of revisions: `GET /_changes` or `GET /_history`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "{T}Range")]
+pub struct Range<T> {
+    pub history: String,
+    /// The oldest revision that can be read.
+    pub oldest: u64,
+    pub from: u64,
+    pub to: u64,
+    #[serde(flatten)]
+    pub rest: T,
 }

@@ -8,7 +8,7 @@ use ursa_traffic::picture::Missing;
 const MAX_NAMED: usize = 10;
 
 /// The response of `GET /_in-effect`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct InEffect {
     pub history: String,

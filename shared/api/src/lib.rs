@@ -1,4 +1,4 @@
-//! The response types of Ursa's own REST routes. Control planes write these types and `ursactl` reads them, so the compiler finds a field
+//! The response types of the REST routes. Control planes write these types and `ursactl` reads them, so the compiler finds a field
 //! that is renamed on only one side.
 //!
 //! A missing field reads as its default, because an earlier release may lack it. The responses about health are in `ursa-diagnosis`, those
@@ -11,4 +11,8 @@ pub mod deletions;
 pub mod events;
 pub mod history;
 pub mod in_effect;
+pub mod index;
+pub mod inspect;
+pub mod lists;
 pub mod owned;
+pub mod writes;

@@ -9,7 +9,7 @@ use ursa_model::{
 use crate::applied::ZoneState;
 
 /// The response of `GET /zones/{name}/_owned`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct Owned {
     pub history: String,
@@ -22,7 +22,7 @@ pub struct Owned {
 }
 
 /// A resource that the global control plane stores and one zone owns.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct OwnedResource {
     pub key: ResourceKey,
     pub labels: Labels,
@@ -35,7 +35,7 @@ pub struct OwnedResource {
 }
 
 /// A rollout that one zone has started, with the resource changes that it rolls out.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct OwnedRollout {
     pub mesh: String,

@@ -45,8 +45,9 @@ const INCIDENTS: usize = 20;
 const MANY_SERVICES: usize = 100;
 
 /// The response of `GET /_health`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "HealthReport")]
 pub struct Report {
     /// The worst verdict of the checks.
     pub verdict: Verdict,
@@ -75,7 +76,7 @@ impl Report {
 }
 
 /// A finding, with the name of the check that has made it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Check {
     pub check: String,
     #[serde(flatten)]

@@ -33,7 +33,7 @@ pub struct Evidence {
 }
 
 /// A proxy that died, and whose Dataplane was removed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 pub struct LostProxy {
     pub mesh: String,
     pub name: String,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 const NAMES: usize = 5;
 
 /// The result of a check, from good to bad.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Verdict {
     Ok,
@@ -18,7 +18,7 @@ pub enum Verdict {
 }
 
 /// The result of a check, with advice.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Finding {
     pub verdict: Verdict,
     pub message: String,

@@ -21,8 +21,9 @@ const PHASE: &str = "ursa.io/phase";
 const PHASE_GRACE: u64 = 120_000;
 
 /// How well a proxy, a zone or a service works.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "HealthState")]
 pub enum State {
     Online,
     /// The proxy, zone or service works only in part.
@@ -57,7 +58,7 @@ impl State {
 }
 
 /// A state and its reason.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Health {
     pub state: State,
     /// The reason for a state other than online. Empty if it is online.
@@ -105,7 +106,8 @@ impl Health {
 }
 
 /// The health of a zone or a proxy, with its name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "ZoneHealth")]
 pub struct Named {
     pub name: String,
     #[serde(flatten)]

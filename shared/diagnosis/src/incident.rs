@@ -42,7 +42,7 @@ const ROOT_LATER: u64 = MAX_INTERVAL_SECONDS + 10;
 const MAX_PROBES: usize = 4;
 
 /// The response of `GET /traffic/alarms`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Incidents {
     pub alarms: Vec<Incident>,
@@ -52,7 +52,7 @@ pub struct Incidents {
 }
 
 /// The kind of cause of an incident.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Blame {
     /// A configuration change caused the incident. The alarm's `cause` field identifies the change.
@@ -74,7 +74,7 @@ pub enum Blame {
 }
 
 /// An alarm with its explanation.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Incident {
     #[serde(flatten)]
     pub alarm: Alarm,

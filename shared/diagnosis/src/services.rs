@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The response of `GET /_health/services`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Services {
     pub items: Vec<ServiceHealth>,
     /// The zones whose calls are not known.
@@ -27,7 +27,7 @@ pub struct Services {
 }
 
 /// The state of a MeshService, MeshMultiZoneService or MeshExternalService.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ServiceHealth {
     pub mesh: String,
     /// The name under which this control plane stores the service.
@@ -48,7 +48,8 @@ pub struct ServiceHealth {
 }
 
 /// The number of a service's proxies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "ReadyProxies")]
 pub struct Proxies {
     /// Proxies that are connected and have a ready inbound.
     pub ready: usize,

@@ -11,20 +11,21 @@ use std::{
 };
 
 use axum::{
-    Extension, Router,
     body::{Body, Bytes},
-    extract::{DefaultBodyLimit, State},
     http::{HeaderName, StatusCode, header},
-    response::{IntoResponse, Response},
-    routing::post,
+    response::IntoResponse,
 };
 use serde::Deserialize;
-use tokio::{runtime::Handle, sync::Semaphore, sync::mpsc, task::spawn_blocking};
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, mpsc},
+    task::spawn_blocking,
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{info, warn};
 use ursa_model::Timestamp;
 use ursa_pki::age::{MAX_RECIPIENTS, Recipient};
-use ursa_rest::{Access, Caller, Error};
+use ursa_rest::{Call, Error, Input, RawAnswer, Route, routes};
 use ursa_runtime::{config, error::Chain, lease::within};
 use ursa_store::{Store, backup::Export};
 
@@ -41,7 +42,7 @@ const HISTORY: &str = "ursa-backup-history";
 const REVISION: &str = "ursa-backup-revision";
 const RESOURCES: &str = "ursa-backup-resources";
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct BackupRequest {
     recipients: Vec<String>,
@@ -53,15 +54,15 @@ struct Parts {
     turn: Arc<Semaphore>,
 }
 
-/// Builds the router for `POST /cluster/backup`.
-pub(crate) fn router(store: Store) -> Router {
-    let turn = Arc::new(Semaphore::new(1));
-    Router::new()
-        .route("/cluster/backup", post(backup).layer(DefaultBodyLimit::max(MAX_BODY)))
-        .with_state(Parts { store, turn })
+pub(crate) fn routes(store: &Store) -> Vec<Route> {
+    routes! { [tag: "Nodes", lenient: true, global_only: true]
+        /// Download an encrypted backup of all stored data
+        POST "/cluster/backup" => (Parts { store: store.clone(), turn: Arc::new(Semaphore::new(1)) }, backup), Admin(ACCESS),
+            authorizes_late: true, media: ["application/octet-stream"], example: r#"{"recipients": ["age1…"]}"#;
+    }
 }
 
-fn recipients(body: &Bytes) -> Result<Vec<Recipient>, Error> {
+fn recipients(body: &[u8]) -> Result<Vec<Recipient>, Error> {
     let wanted: BackupRequest = config::from_json(body).map_err(|error| Error::bad_request(format_args!("the body: {error}")))?;
     let count = wanted.recipients.len();
     if count == 0 || count > MAX_RECIPIENTS {
@@ -75,10 +76,12 @@ fn recipients(body: &Bytes) -> Result<Vec<Recipient>, Error> {
         .map_err(|error| Error::bad_request(format_args!("recipients: {error}")))
 }
 
-async fn backup(State(parts): State<Parts>, Extension(caller): Extension<Caller>, body: Bytes) -> Result<Response, Error> {
-    if !Access::default().is_admin(&caller.user) {
-        return Err(Error::denied(&caller.user, ACCESS));
+async fn backup(parts: Parts, call: Call, body: Input<BackupRequest>) -> RawAnswer {
+    let body = body.bytes(&call).await?;
+    if body.len() > MAX_BODY {
+        return Err(Error::too_large(MAX_BODY));
     }
+    call.authorize()?;
     let recipients = recipients(&body)?;
     let turn = parts.turn.try_acquire_owned();
     let turn = turn.map_err(|_| Error::conflict("a backup is being made at this node: wait until it is done, or ask another node"))?;
@@ -101,7 +104,7 @@ async fn backup(State(parts): State<Parts>, Extension(caller): Extension<Caller>
         (HeaderName::from_static(RESOURCES), head.resources().to_string()),
     ];
     let to: Vec<String> = recipients.iter().map(ToString::to_string).collect();
-    info!(target: "audit", event = "backup_begun", user = %caller.user.name, history = %head.history, revision = head.revision, recipients = ?to);
+    info!(target: "audit", event = "backup_begun", user = %call.caller.user.name, history = %head.history, revision = head.revision, recipients = ?to);
     let (sender, receiver) = mpsc::channel(PIECES);
     let runtime = Handle::current();
     spawn_blocking(move || {

@@ -3,18 +3,12 @@
 
 use std::time::Duration;
 
-use axum::{
-    Extension, Json, Router,
-    extract::{Query, State},
-    http::StatusCode,
-    response::{IntoResponse, Response},
-    routing::{get, post},
-};
-use serde::Deserialize;
+use axum::http::StatusCode;
+use humantime_serde::re::humantime::parse_duration;
 use tracing::info;
 use ursa_api::cluster::EncryptionView;
-use ursa_rest::{Access, Caller, Error};
-use ursa_runtime::{lease::within, serve::ShutdownSignal};
+use ursa_rest::{Answer, Call, Error, Route, ok, reply, routes};
+use ursa_runtime::lease::within;
 use ursa_store::{EncryptionStatus, Store, seal};
 
 const ACCESS: &str = "the encryption of the control plane's data";
@@ -34,50 +28,35 @@ pub(crate) fn view(status: EncryptionStatus) -> EncryptionView {
     }
 }
 
-/// Builds the router for `/encryption`.
-pub(crate) fn router(store: Store) -> Router {
-    Router::new()
-        .route("/encryption", get(show))
-        .route("/encryption/rotate", post(rotate))
-        .with_state(store)
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct StatusQuery {
-    /// How long the request waits for a key rotation to complete, so that all data is encrypted with the same key. At most 50 s.
-    #[serde(default, with = "humantime_serde")]
-    wait: Duration,
-}
-
-fn allowed(caller: &Caller) -> Result<(), Error> {
-    match Access::default().is_admin(&caller.user) {
-        true => Ok(()),
-        false => Err(Error::denied(&caller.user, ACCESS)),
+pub(crate) fn routes(store: &Store) -> Vec<Route> {
+    routes! { [tag: "Nodes"]
+        /// The state of encryption at rest
+        GET "/encryption" => (store.clone(), show), Admin(ACCESS), authorizes_late: true, without_leader: true,
+            query: [text("wait", "Wait at most this time, up to 50s, until all data is encrypted with the same key")];
+        /// Rotate the encryption key
+        POST "/encryption/rotate" => (store.clone(), rotate), Admin(ACCESS), lenient: true, status: [202];
     }
 }
 
-async fn show(
-    State(store): State<Store>,
-    Extension(caller): Extension<Caller>,
-    Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>,
-    Query(wanted): Query<StatusQuery>,
-) -> Result<Json<EncryptionView>, Error> {
-    allowed(&caller)?;
+async fn show(store: Store, call: Call) -> Answer<EncryptionView> {
+    let wait = match call.query.first("wait") {
+        "" => Duration::ZERO,
+        text => parse_duration(text).map_err(|why| Error::bad_request(format_args!("wait: {why}")))?,
+    };
+    call.authorize()?;
     let mut status = store.watch_encryption();
     // Ignore a timeout, because the response shows whether the rotation is complete.
     let settled = status.wait_for(|status| status.settled);
-    let _ = ending.run_until_cancelled(within(wanted.wait.min(WAIT_LIMIT), settled)).await;
-    Ok(Json(view(store.encryption())))
+    let _ = call.ending.0.run_until_cancelled(within(wait.min(WAIT_LIMIT), settled)).await;
+    ok(&view(store.encryption()))
 }
 
-async fn rotate(State(store): State<Store>, Extension(caller): Extension<Caller>) -> Result<Response, Error> {
-    allowed(&caller)?;
+async fn rotate(store: Store, call: Call) -> Answer<EncryptionView> {
     let made = store.rotate_key().await;
     let refused = made.as_ref().err().map(ToString::to_string).unwrap_or_default();
-    info!(target: "audit", event = "data_key_rotated", user = %caller.user.name, refused);
+    info!(target: "audit", event = "data_key_rotated", user = %call.caller.user.name, refused);
     match made {
-        Ok(_) => Ok((StatusCode::ACCEPTED, Json(view(store.encryption()))).into_response()),
+        Ok(_) => reply(StatusCode::ACCEPTED, &view(store.encryption())),
         Err(error @ (seal::Error::Off | seal::Error::Busy { .. })) => Err(Error::conflict(error)),
         Err(error) => {
             tracing::error!(error = %ursa_runtime::error::Chain(&error), "no new data key could be made");

@@ -401,11 +401,10 @@ impl Host {
             api.events = self.events.clone();
             api.access.anonymous_reads = self.login.anonymous_reads;
             api.provider = self.login.oidc.clone().map(Provider::new).transpose().context("login.oidc")?;
-            let mut others = self.shown.router().merge(self.pending_deletions.router());
-            others = others.merge(members::router(self.plane.store.clone()));
-            others = others.merge(encryption::router(self.plane.store.clone()));
-            if self.plane.role == Role::Global {
-                others = others.merge(backup::router(self.plane.store.clone()));
+            let mut others = crate::status::routes(&self.shown);
+            others.extend(crate::pending_deletions::routes(&self.pending_deletions));
+            for routes in [members::routes, encryption::routes, backup::routes] {
+                others.extend(routes(&self.plane.store));
             }
             let requests = Requests::new(&mut self.registry.lock());
             let router = requests.measure(ursa_rest::router_with(api, others));

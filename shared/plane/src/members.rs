@@ -6,17 +6,11 @@
 
 use std::time::Duration;
 
-use axum::{
-    Extension, Json, Router,
-    body::Bytes,
-    extract::{Path, State},
-    http::StatusCode,
-    response::{IntoResponse, Response},
-    routing::{post, put},
-};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use axum::http::StatusCode;
+use serde::{Deserialize, de::DeserializeOwned};
 use tracing::info;
-use ursa_rest::{Access, Caller, Error};
+use ursa_api::cluster::MemberResult;
+use ursa_rest::{Answer, Call, Error, Input, Route, reply, routes};
 use ursa_runtime::{address::host_port, config, lease::Deadline};
 use ursa_store::{MemberChange, MemberDone, MemberError, Objection, Store};
 
@@ -26,13 +20,14 @@ const ACCESS: &str = "the members of the control plane";
 /// Maximum size of a request body, which holds only an address and an id.
 const MAX_BODY: usize = 16 * 1024;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Invited {
+struct InviteRequest {
     /// The new node's id. If absent, the control plane chooses an id that was never used.
     id: Option<u64>,
     address: String,
     #[serde(with = "humantime_serde", default = "an_hour")]
+    #[schemars(with = "String")]
     valid_for: Duration,
 }
 
@@ -40,54 +35,55 @@ fn an_hour() -> Duration {
     Duration::from_secs(3600)
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-struct Promoted {
+struct PromoteRequest {
     instead_of: Option<u64>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Moved {
+struct AddressRequest {
     address: String,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct Leader {
+struct LeaderRequest {
     id: Option<u64>,
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Answer {
-    id: u64,
-    done: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    token: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    valid_until: Option<String>,
-}
-
-/// Builds the router for `/cluster/members` and `/cluster/leader`.
-pub(crate) fn router(store: Store) -> Router {
-    Router::new()
-        .route("/cluster/members", post(invite))
-        .route("/cluster/members/{id}", put(readdress).delete(remove))
-        .route("/cluster/members/{id}/promote", post(promote))
-        .route("/cluster/leader", post(transfer))
-        .with_state(store)
+pub(crate) fn routes(store: &Store) -> Vec<Route> {
+    routes! { [tag: "Nodes", lenient: true, authorizes_late: true]
+        /// Allow a new node to join
+        POST "/cluster/members" => (store.clone(), invite), Admin(ACCESS), status: [201],
+            example: r#"{"address": "global-4.example.com:5683", "validFor": "1h"}"#;
+        /// Set the address of a node
+        PUT "/cluster/members/{id}" => (store.clone(), readdress), Admin(ACCESS), example: r#"{"address": "global-4.example.com:5683"}"#;
+        /// Remove a node
+        DELETE "/cluster/members/{id}" => (store.clone(), remove), Admin(ACCESS);
+        /// Make a node a voter
+        POST "/cluster/members/{id}/promote" => (store.clone(), promote), Admin(ACCESS), example: r#"{"insteadOf": 2}"#;
+        /// Choose the leader
+        POST "/cluster/leader" => (store.clone(), transfer), Admin(ACCESS), example: r#"{"id": 1}"#;
+    }
 }
 
 /// Parses a JSON request body. An empty body gives the value `empty`, if that is set.
-fn read<T: DeserializeOwned>(body: &Bytes, empty: Option<T>) -> Result<T, Error> {
+async fn read<T: DeserializeOwned>(call: &Call, body: Input<T>, empty: Option<T>) -> Result<T, Error> {
+    let body = body.bytes(call).await?;
     if body.len() > MAX_BODY {
         return Err(Error::bad_request(format_args!("the body has more than {MAX_BODY} bytes")));
     }
     match empty.filter(|_| body.is_empty()) {
         Some(default) => Ok(default),
-        None => config::from_json(body).map_err(|error| Error::bad_request(format_args!("the body: {error}"))),
+        None => config::from_json(&body).map_err(|error| Error::bad_request(format_args!("the body: {error}"))),
     }
+}
+
+/// Reads the member's id from the path.
+fn member(call: &Call) -> Result<u64, Error> {
+    call.param("id").parse().map_err(|_| Error::bad_request("id: it is a whole number"))
 }
 
 fn refused(error: &MemberError) -> Error {
@@ -107,23 +103,21 @@ fn refused(error: &MemberError) -> Error {
     }
 }
 
-async fn change(store: &Store, caller: &Caller, id: u64, wanted: MemberChange) -> Result<Response, Error> {
-    if !Access::default().is_admin(&caller.user) {
-        return Err(Error::denied(&caller.user, ACCESS));
-    }
+async fn change(store: &Store, call: &Call, id: u64, wanted: MemberChange) -> Answer<MemberResult> {
+    call.authorize()?;
     let text = format!("{wanted:?}");
     let done = store.change_members(wanted, Deadline::after(WAIT_LIMIT)).await;
     let outcome = done.as_ref().err().map(ToString::to_string).unwrap_or_default();
-    info!(target: "audit", event = "members_changed", user = %caller.user.name, wanted = text, refused = outcome);
-    let answer = |id, done| Answer {
+    info!(target: "audit", event = "members_changed", user = %call.caller.user.name, wanted = text, refused = outcome);
+    let answer = |id, done: &str| MemberResult {
         id,
-        done,
+        done: done.to_owned(),
         token: None,
         valid_until: None,
     };
     let (status, answer) = match done.map_err(|error| refused(&error))? {
         MemberDone::Invited { node, token, until } => {
-            let answer = Answer {
+            let answer = MemberResult {
                 token: Some(token),
                 valid_until: Some(until.rfc3339()),
                 ..answer(if id > 0 { id } else { node }, "invited")
@@ -135,11 +129,11 @@ async fn change(store: &Store, caller: &Caller, id: u64, wanted: MemberChange) -
         MemberDone::Moved => (StatusCode::OK, answer(id, "moved")),
         MemberDone::Leads { node } => (StatusCode::OK, answer(node, "leads")),
     };
-    Ok((status, Json(answer)).into_response())
+    reply(status, &answer)
 }
 
-async fn invite(State(store): State<Store>, Extension(caller): Extension<Caller>, body: Bytes) -> Result<Response, Error> {
-    let Invited { id, address, valid_for } = read(&body, None)?;
+async fn invite(store: Store, call: Call, body: Input<InviteRequest>) -> Answer<MemberResult> {
+    let InviteRequest { id, address, valid_for } = read(&call, body, None).await?;
     if id == Some(0) {
         return Err(Error::bad_request("id: it is 1 or greater"));
     }
@@ -148,35 +142,28 @@ async fn invite(State(store): State<Store>, Extension(caller): Extension<Caller>
         address: host_port(&address).unwrap_or(address),
         valid_ms: u64::try_from(valid_for.as_millis()).unwrap_or(u64::MAX),
     };
-    change(&store, &caller, id.unwrap_or_default(), wanted).await
+    change(&store, &call, id.unwrap_or_default(), wanted).await
 }
 
-async fn promote(
-    State(store): State<Store>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<u64>,
-    body: Bytes,
-) -> Result<Response, Error> {
-    let Promoted { instead_of } = read(&body, Some(Promoted::default()))?;
-    change(&store, &caller, id, MemberChange::Promote { node: id, instead_of }).await
+async fn promote(store: Store, call: Call, body: Input<PromoteRequest>) -> Answer<MemberResult> {
+    let id = member(&call)?;
+    let PromoteRequest { instead_of } = read(&call, body, Some(PromoteRequest::default())).await?;
+    change(&store, &call, id, MemberChange::Promote { node: id, instead_of }).await
 }
 
-async fn readdress(
-    State(store): State<Store>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<u64>,
-    body: Bytes,
-) -> Result<Response, Error> {
-    let Moved { address } = read(&body, None)?;
+async fn readdress(store: Store, call: Call, body: Input<AddressRequest>) -> Answer<MemberResult> {
+    let id = member(&call)?;
+    let AddressRequest { address } = read(&call, body, None).await?;
     let address = host_port(&address).unwrap_or(address);
-    change(&store, &caller, id, MemberChange::Move { node: id, address }).await
+    change(&store, &call, id, MemberChange::Move { node: id, address }).await
 }
 
-async fn remove(State(store): State<Store>, Extension(caller): Extension<Caller>, Path(id): Path<u64>) -> Result<Response, Error> {
-    change(&store, &caller, id, MemberChange::Remove { node: id }).await
+async fn remove(store: Store, call: Call) -> Answer<MemberResult> {
+    let id = member(&call)?;
+    change(&store, &call, id, MemberChange::Remove { node: id }).await
 }
 
-async fn transfer(State(store): State<Store>, Extension(caller): Extension<Caller>, body: Bytes) -> Result<Response, Error> {
-    let Leader { id } = read(&body, Some(Leader::default()))?;
-    change(&store, &caller, id.unwrap_or_default(), MemberChange::Transfer { to: id }).await
+async fn transfer(store: Store, call: Call, body: Input<LeaderRequest>) -> Answer<MemberResult> {
+    let LeaderRequest { id } = read(&call, body, Some(LeaderRequest::default())).await?;
+    change(&store, &call, id.unwrap_or_default(), MemberChange::Transfer { to: id }).await
 }

@@ -10,20 +10,12 @@ use std::{
     time::Duration,
 };
 
-use axum::{
-    Extension, Json, Router,
-    extract::{Path, Query, State},
-    http::StatusCode,
-    response::{IntoResponse, Response},
-    routing::{get, post},
-};
 use futures::future::join_all;
-use serde::{Deserialize, Serialize};
 use tracing::info;
-use ursa_api::deletions::{DeletionList, DeletionsView};
+use ursa_api::deletions::{DeletionList, DeletionResult, DeletionsView};
 use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_proto::peer::{HeldAnswer, HeldRequest, observed_client::ObservedClient};
-use ursa_rest::{Access, Caller, Error};
+use ursa_rest::{Answer, Call, Caller, Error, Route, ok, routes};
 use ursa_runtime::lease::within;
 use ursa_state::{Changeset, Expect, Op, Put, RequestId, Role};
 use ursa_sync::{
@@ -77,20 +69,6 @@ pub(crate) struct PendingDeletions {
     deletions: Arc<OnceLock<Deletions>>,
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Done {
-    /// Number of pending deletions that this request confirmed.
-    confirmed: u64,
-    kept: bool,
-}
-
-#[derive(Deserialize)]
-struct Which {
-    #[serde(default)]
-    kind: String,
-}
-
 impl PendingDeletions {
     pub(crate) fn new(plane: Plane, node: u64) -> Self {
         Self {
@@ -103,14 +81,6 @@ impl PendingDeletions {
     /// Sets the source of the pending deletions. Call it when zone sync starts.
     pub(crate) fn set(&self, deletions: Deletions) {
         let _ = self.deletions.set(deletions);
-    }
-
-    pub(crate) fn router(&self) -> Router {
-        Router::new()
-            .route("/held-removals", get(list))
-            .route("/held-removals/{peer}/confirm", post(confirm))
-            .route("/held-removals/{peer}/keep", post(keep))
-            .with_state(self.clone())
     }
 
     /// Lists this node's pending deletions, after confirming those that the request names. Also returns how many were confirmed.
@@ -242,43 +212,41 @@ fn parse_kind(text: &str) -> Option<Option<Kind>> {
     }
 }
 
-fn require_admin(caller: &Caller) -> Result<(), Error> {
-    match Access::default().is_admin(&caller.user) {
-        true => Ok(()),
-        false => Err(Error::denied(&caller.user, ACCESS)),
+pub(crate) fn routes(pending: &PendingDeletions) -> Vec<Route> {
+    routes! { [tag: "Changes", lenient: true]
+        /// Held removals: resources that a peer lacked when it reconnected, and that are not deleted yet
+        GET "/held-removals" => (pending.clone(), list), Admin(ACCESS);
+        /// Confirm a peer's held removals: delete the resources
+        POST "/held-removals/{peer}/confirm" => (pending.clone(), confirm), Admin(ACCESS), query: [text("kind", "Only this kind")];
+        /// Reject a peer's held removals: keep the resources
+        POST "/held-removals/{peer}/keep" => (pending.clone(), keep), Admin(ACCESS);
     }
 }
 
-async fn list(State(pending): State<PendingDeletions>, Extension(caller): Extension<Caller>) -> Result<Response, Error> {
-    require_admin(&caller)?;
-    Ok(Json(pending.list().await?).into_response())
+async fn list(pending: PendingDeletions, _: Call) -> Answer<DeletionList> {
+    ok(&pending.list().await?)
 }
 
-async fn confirm(
-    State(pending): State<PendingDeletions>,
-    Extension(caller): Extension<Caller>,
-    Path(peer): Path<String>,
-    Query(which): Query<Which>,
-) -> Result<Response, Error> {
-    require_admin(&caller)?;
-    if parse_kind(&which.kind).is_none() {
-        return Err(Error::bad_request(format_args!("there is no kind {:?}", which.kind)));
+async fn confirm(pending: PendingDeletions, call: Call) -> Answer<DeletionResult> {
+    let (peer, kind) = (call.param("peer"), call.query.first("kind"));
+    if parse_kind(kind).is_none() {
+        return Err(Error::bad_request(format_args!("there is no kind {kind:?}")));
     }
     let request = HeldRequest {
-        confirm_zone: peer.clone(),
-        confirm_kind: which.kind.clone(),
+        confirm_zone: peer.to_owned(),
+        confirm_kind: kind.to_owned(),
     };
     let (items, confirmed, missing) = pending.all(request).await?;
-    info!(target: "audit", event = "held_removals_confirmed", user = %caller.user.name, peer_name = peer, kind = which.kind, confirmed);
+    info!(target: "audit", event = "held_removals_confirmed", user = %call.caller.user.name, peer_name = peer, kind, confirmed);
     if confirmed > 0 {
-        if which.kind.is_empty() && pending.plane.role == Role::Global {
-            pending.set_kept(&peer, false, &caller).await?;
+        if kind.is_empty() && pending.plane.role == Role::Global {
+            pending.set_kept(peer, false, &call.caller).await?;
         }
-        return Ok(Json(Done { confirmed, kept: false }).into_response());
+        return ok(&DeletionResult { confirmed, kept: false });
     }
     let of_peer: BTreeMap<bool, usize> = items
         .iter()
-        .filter(|item| item.peer == peer && (which.kind.is_empty() || item.kind == which.kind))
+        .filter(|item| item.peer == peer && (kind.is_empty() || item.kind == kind))
         .map(|item| (item.connected, item.count))
         .collect();
     Err(match (of_peer.is_empty(), missing.is_empty()) {
@@ -292,13 +260,9 @@ async fn confirm(
     })
 }
 
-async fn keep(
-    State(pending): State<PendingDeletions>,
-    Extension(caller): Extension<Caller>,
-    Path(peer): Path<String>,
-) -> Result<Response, Error> {
-    require_admin(&caller)?;
-    pending.set_kept(&peer, true, &caller).await?;
-    info!(target: "audit", event = "held_removals_kept", user = %caller.user.name, peer_name = peer);
-    Ok((StatusCode::OK, Json(Done { confirmed: 0, kept: true })).into_response())
+async fn keep(pending: PendingDeletions, call: Call) -> Answer<DeletionResult> {
+    let peer = call.param("peer");
+    pending.set_kept(peer, true, &call.caller).await?;
+    info!(target: "audit", event = "held_removals_kept", user = %call.caller.user.name, peer_name = peer);
+    ok(&DeletionResult { confirmed: 0, kept: true })
 }

@@ -9,22 +9,15 @@ use std::{
     time::Duration,
 };
 
-use axum::{
-    Json, Router,
-    extract::State,
-    http::StatusCode,
-    response::{IntoResponse, Response},
-    routing::get,
-};
+use axum::{Json, Router, http::StatusCode, routing::get};
 use ursa_api::cluster::{ClusterView, FeatureLevels, Logs, MemberView};
 use ursa_model::Kind;
+use ursa_rest::{Answer, Call, Error, Route, ok, routes};
 use ursa_runtime::Readiness;
 use ursa_store::{Peers, Role, Store, StoreStatus};
 
-use crate::{
-    cluster, encryption,
-    group::{Group, NodeStatus},
-};
+use crate::group::{Group, NodeStatus};
+use crate::{cluster, encryption};
 
 /// The sources of the data in `GET /cluster`.
 pub(crate) struct Parts {
@@ -52,17 +45,22 @@ impl StatusSource {
         self.0.get().map(|parts| parts.store.counts()).unwrap_or_default()
     }
 
-    /// Builds the router for `GET /cluster`.
+    /// Builds the router for `GET /cluster` on the diagnostics port, which opens before the store.
     pub(crate) fn router(&self) -> Router {
-        Router::new().route("/cluster", get(show)).with_state(self.clone())
+        let (source, closed) = (self.clone(), (StatusCode::SERVICE_UNAVAILABLE, "the store is not open yet\n"));
+        Router::new().route("/cluster", get(move || async move { source.view().map(Json).ok_or(closed) }))
     }
 }
 
-async fn show(State(shown): State<StatusSource>) -> Response {
-    match shown.view() {
-        Some(view) => Json(view).into_response(),
-        None => (StatusCode::SERVICE_UNAVAILABLE, "the store is not open yet\n").into_response(),
+pub(crate) fn routes(source: &StatusSource) -> Vec<Route> {
+    routes! { [tag: "Nodes", lenient: true]
+        /// The nodes of this control plane
+        GET "/cluster" => (source.clone(), show), Reader, without_leader: true;
     }
+}
+
+async fn show(source: StatusSource, _: Call) -> Answer<ClusterView> {
+    ok(&source.view().ok_or_else(|| Error::try_later("the store is not open yet"))?)
 }
 
 fn millis(duration: Duration) -> u64 {

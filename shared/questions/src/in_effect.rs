@@ -17,7 +17,7 @@ pub const MAX_WAIT: Duration = Duration::from_secs(2);
 pub const MAX_LISTED: usize = 1_000;
 
 /// How far the connected proxies of one zone run a change.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ZoneProxies {
     pub zone: String,
@@ -35,7 +35,7 @@ pub struct ZoneProxies {
 }
 
 /// One point in time, as a revision of the global control plane and as a revision of a zone.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Revisions {
     /// The revision of the global control plane. `None` if there is no global control plane, or if the revision is not known.
@@ -47,7 +47,7 @@ pub struct Revisions {
 }
 
 /// A connected proxy that does not run a change.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Lagging {
     pub mesh: String,

@@ -10,7 +10,8 @@ use ursa_traffic::picture::Missing;
 use crate::question::{Question, Respondent};
 
 /// The answers of the zones, and the zones that gave none.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "{T}Survey")]
 pub struct Survey<T> {
     pub zones: Vec<T>,
     pub missing: Vec<Missing>,
@@ -37,7 +38,7 @@ impl<T: DeserializeOwned> Survey<T> {
 }
 
 /// What a change would do to the proxies of a zone.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ZonePlan {
     pub zone: String,
@@ -54,7 +55,7 @@ pub struct ZonePlan {
 }
 
 /// Proxies whose configurations would differ in the same way.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ProxyGroup {
     pub mesh: String,
@@ -71,7 +72,7 @@ pub struct ProxyGroup {
 }
 
 /// A listener of Envoy at which a change closes open connections, after the proxy's drain time.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ClosedConnections {
     pub listener: String,
@@ -84,7 +85,7 @@ pub struct ClosedConnections {
 }
 
 /// One listener, filter, route configuration or cluster of Envoy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ResourceDifference {
     /// `create`, `update` or `delete`.
@@ -98,7 +99,7 @@ pub struct ResourceDifference {
 }
 
 /// One changed field, with its values as JSON text. Long values are truncated.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FieldDifference {
     /// The path of the field, as a JSON pointer.
     pub path: String,
@@ -107,7 +108,7 @@ pub struct FieldDifference {
 }
 
 /// The certificate authorities of one mesh in one zone, and whether the zone's proxies are up to date with them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ZoneAuthorities {
     pub zone: String,
@@ -121,7 +122,7 @@ pub struct ZoneAuthorities {
 }
 
 /// A number of proxies, with the names of the first few.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Proxies {
     pub count: usize,
     pub names: Vec<String>,
@@ -155,7 +156,7 @@ impl std::fmt::Display for Proxies {
 }
 
 /// The CA of one MeshIdentity in one zone.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct IdentityAuthority {
     pub identity: String,
@@ -173,7 +174,7 @@ pub struct IdentityAuthority {
     pub old_certificates: usize,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Authority {
     /// SHA-256 of the CA's certificate.

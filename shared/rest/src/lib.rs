@@ -3,6 +3,9 @@
 //! Input: HTTP requests. Output: Kuma-compatible responses, changesets to a [`Backend`], audit events (tracing target `audit`), and
 //! timestamps for latency measurements.
 //!
+//! Each group of modules uses only those before it: `base`, `access`, `routing`, `warnings`, `streaming`, `reading`, `inspecting`,
+//! `writing`, `credentials`, `describing`. A module declares its routes with [`routes!`], beside their handlers.
+//!
 //! Invariants:
 //! - Writes, and reads of Secret, GlobalSecret and `/config`, need an administrator's token, or one whose user has a role that allows it. No address is
 //!   trusted, not even loopback.
@@ -18,63 +21,44 @@
 use std::{sync::Arc, time::Duration};
 
 use serde_json::Value;
-use ursa_backend::{Backend, Site};
+use ursa_backend::{Backend, BoxFuture, Site};
+use ursa_diagnosis::check::plane::PlaneState;
 use ursa_model::Kind;
 use ursa_runtime::Stages;
 use ursa_state::events::Recorder;
 
-mod absent;
-mod audit;
-mod auth;
-mod body;
-mod call;
-mod check;
-mod depth;
-mod envelope;
-mod error;
-mod feed;
-mod follow;
-mod gate;
-mod gateway_certificates;
-mod gui;
-mod in_effect;
-mod insight;
-mod kubernetes;
-pub mod oidc;
-mod openapi;
-mod ownership;
-mod parameters;
-mod past;
-mod plan;
-mod position;
-mod query;
-mod roles;
-mod rollback;
-mod rollout_guard;
-mod routes;
-mod rules;
-mod shared;
-mod stored;
+mod access;
+mod base;
+mod credentials;
+mod describing;
+mod inspecting;
+mod reading;
+mod router;
+mod routing;
+mod streaming;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
-mod totals;
-mod wait;
 mod warnings;
-mod write;
+mod writing;
 
-pub use auth::{Access, Caller, User};
-pub use call::{HISTORY_HEADER, IDEMPOTENCY_HEADER, REQUEST_ID_HEADER, REVISION_HEADER, STALE_HEADER};
-pub use error::Error;
-pub use gui::GuiFiles;
-pub use in_effect::IN_EFFECT_HEADER;
-pub use routes::{
-    checks::{PlaneSource, zone_checks},
-    router, router_with,
-};
-pub use wait::{APPLIED_HEADER, WAIT_HEADER};
+pub use access::auth::{Access, Caller, User};
+pub use access::oidc;
+pub use base::reply::{Answer, RawAnswer, ok, reply};
+pub use base::{error::Error, parameters};
+pub use inspecting::health::zone_checks;
+pub use reading::in_effect::IN_EFFECT_HEADER;
+pub use reading::wait::{APPLIED_HEADER, WAIT_HEADER};
+pub use router::{router, router_with};
+pub use routing::call::{Call, HISTORY_HEADER, IDEMPOTENCY_HEADER, REQUEST_ID_HEADER, REVISION_HEADER, STALE_HEADER};
+pub use routing::operation::{Operation, Right};
+pub use routing::route::{Handler, Route};
+pub use routing::{gui::GuiFiles, input::Input};
 pub use warnings::StoredWarnings;
+
+/// A function that returns what the control plane knows about itself.
+pub type PlaneSource = Arc<dyn Fn() -> BoxFuture<'static, PlaneState> + Send + Sync>;
 
 /// The content of `GET /`.
 #[derive(Clone, Debug)]

@@ -26,7 +26,7 @@ use crate::{
 const FINDINGS: usize = 5;
 
 /// A rollout's state for display: its phase, its waves and its call statistics.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Progress {
     pub mesh: String,
@@ -56,7 +56,7 @@ pub struct Progress {
 }
 
 /// Statistics of the calls that the rollout's changes affect.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Calls {
     /// Calls through proxies that have the changes, since they run them but at most in the last two minutes.

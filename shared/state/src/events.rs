@@ -30,7 +30,7 @@ pub const NODE: &str = "Node";
 pub const USER: &str = "User";
 
 /// Whether an event needs attention. The values are those of Kubernetes events.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Severity {
     #[default]
     Normal,
@@ -180,7 +180,7 @@ reasons! {
 }
 
 /// What an event is about.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Subject {
     /// The kind of a resource, [`NODE`] or [`USER`].
     #[serde(default)]

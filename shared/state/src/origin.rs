@@ -6,7 +6,7 @@ use ursa_model::Timestamp;
 use crate::change::{HistoryId, Revision};
 
 /// The operation that started a new history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OriginKind {
     /// A restore from a backup.
@@ -25,14 +25,16 @@ impl OriginKind {
 }
 
 /// Where a history comes from.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryOrigin {
     pub by: OriginKind,
     /// The ID of the history before the restore or recovery. The field `revision` is the last revision that was carried over from it.
+    #[schemars(with = "String")]
     pub history: HistoryId,
     pub revision: Revision,
     /// The first revision of the new history.
     pub begins: Revision,
+    #[schemars(with = "u64")]
     pub at: Timestamp,
 }

@@ -23,7 +23,7 @@ const LARGE_RISE: f64 = 100.0;
 const LARGE_FACTOR: f64 = 1.5;
 
 /// Reports that the calls to one service got worse: since when, for which callers, and which change probably caused it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Alarm {
     pub mesh: String,

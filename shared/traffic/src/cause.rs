@@ -44,7 +44,7 @@ pub struct Affected<E, S> {
 }
 
 /// Identifies a configuration change.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Revision {
     pub revision: u64,
     /// The revision that the proxies had before the change. Any revision between `after` and `revision` may be the cause too.
@@ -110,7 +110,7 @@ impl Others {
 }
 
 /// A change that probably caused the trouble.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Cause {
     #[serde(flatten)]

@@ -16,7 +16,7 @@ const MAX_REASONS: usize = 24;
 const MAX_INSTANCES: usize = 8;
 
 /// Counts the request attempts that went to the endpoints of one zone. Each retry counts as an attempt.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct Tries {
     pub calls: u64,

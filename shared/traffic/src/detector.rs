@@ -75,8 +75,9 @@ const MIN_RESPONSES: u64 = 100;
 const SOME_CALLS: u64 = 10;
 
 /// The kind of trouble with an edge's calls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "AlarmKind")]
 pub enum Kind {
     /// The calls got a server error or no complete response.
     Failed,

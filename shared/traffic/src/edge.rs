@@ -10,7 +10,7 @@ use crate::report::OTHERS;
 const PASSTHROUGH_KIND: &str = "MeshPassthrough";
 
 /// Calls of one workload in one zone to one port of a service.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Edge {
     pub mesh: String,
     pub from: Caller,
@@ -18,7 +18,7 @@ pub struct Edge {
 }
 
 /// The workload that calls.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Caller {
     pub zone: String,
     /// The Kubernetes namespace. Workloads in different namespaces may have the same name.
@@ -89,7 +89,7 @@ impl Callee {
 }
 
 /// The service that is called.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Callee {
     /// Type of the resource: `MeshService`, `MeshMultiZoneService`, `MeshExternalService`, or `MeshPassthrough` for other addresses.
     #[serde(rename = "type")]

@@ -123,7 +123,7 @@ impl Default for ListOptions {
 }
 
 /// The response of `GET /traffic`: figures in total, and per edge, service and pair of zones.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct TrafficSummary {
     /// Seconds that the numbers cover.
@@ -142,13 +142,14 @@ pub struct TrafficSummary {
     pub missing: Vec<Missing>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "MissingZone")]
 pub struct Missing {
     pub zone: String,
     pub reason: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct EdgeFigures {
     #[serde(flatten)]
     pub edge: Edge,
@@ -160,7 +161,7 @@ pub struct EdgeFigures {
 }
 
 /// The calls to a service from all callers.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ServiceFigures {
     pub mesh: String,
     /// The service, without a port.
@@ -172,7 +173,7 @@ pub struct ServiceFigures {
     pub figures: Figures,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ZoneFigures {
     pub from: String,
     /// The destination zone, or empty for servers outside the mesh. Calls to a multi-zone service are counted for the zone that served
@@ -184,7 +185,7 @@ pub struct ZoneFigures {
 }
 
 /// Traffic figures for display. Shares are between 0 and 1.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Figures {
     /// Number of HTTP requests, or of connections for other protocols.
@@ -212,7 +213,7 @@ pub struct Figures {
 }
 
 /// Failure events by cause. A retried call may have several.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Causes {
     pub timeouts: u64,
@@ -229,7 +230,7 @@ impl Causes {
 }
 
 /// Latency percentiles. Envoy counts whole milliseconds, so 0 means under 1 ms. Calls that timed out are not included.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Milliseconds {
     pub p50: f64,
     pub p95: f64,

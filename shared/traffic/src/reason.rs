@@ -114,8 +114,9 @@ impl From<String> for Reason {
 }
 
 /// The number of calls that failed for the same reason, and a description of that reason.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ReasonCount {
+    #[schemars(with = "String")]
     pub reason: Reason,
     pub calls: u64,
     /// The description from [`Reason::describe`].

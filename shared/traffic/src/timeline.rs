@@ -4,7 +4,8 @@ use crate::ledger::Window;
 use crate::picture::{Figures, Missing};
 
 /// The response of `GET /traffic/history`.
-#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "TrafficHistory")]
 pub struct History {
     /// The length of a step, in seconds.
     pub step: u64,
@@ -14,7 +15,8 @@ pub struct History {
 }
 
 /// The calls of one step of a [`History`].
-#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "TrafficStep")]
 pub struct Step {
     /// Start of the step, in RFC 3339.
     pub at: String,

@@ -123,6 +123,33 @@ fn no_modules_form_a_circle_but_those_that_did() {
     assert_eq!(found, known, "left: circles that there are; right: those in `CIRCLES`");
 }
 
+/// Checks each group of the REST API as if it were a crate, and that a group uses only the groups before it.
+#[test]
+fn the_rest_api_has_ordered_groups_without_circles() {
+    let order = "base access routing warnings streaming reading inspecting writing credentials describing router";
+    let rank = |group: &str| order.split(' ').position(|known| known == group);
+    let sources = sources();
+    for (group, used) in &needs(&sources)["shared/rest"] {
+        assert!(rank(group).is_some(), "put the module {group} into a group");
+        assert!(used.iter().all(|other| rank(other) < rank(group)), "{group} uses {used:?}");
+    }
+    let as_crate = |source: &Source| {
+        let (group, file) = source.path.strip_prefix("shared/rest/src/")?.split_once('/')?;
+        let by_root = source.naming(&[&format!("crate::{group}::")]);
+        assert!(by_root.is_empty(), "name the group's own modules with `super`: {by_root:?}");
+        let (path, lines) = (format!("{group}/src/{file}"), source.lines.clone());
+        Some(Source { path, lines })
+    };
+    let groups = needs(&Vec::from_iter(sources.iter().filter_map(as_crate)));
+    assert!(
+        groups["writing"]["rollouts"].contains("changesets"),
+        "the sources were not understood"
+    );
+    for (group, needs) in &groups {
+        assert_eq!(circles(needs), super::NONE, "in {group}");
+    }
+}
+
 #[test]
 fn the_fence_sees_a_circle() {
     let source = |path: &str, text: &str| Source::new(path, text);

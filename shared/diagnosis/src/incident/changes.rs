@@ -26,7 +26,7 @@ const SYNC_SECONDS: u64 = 10;
 const AFTERMATH: u64 = 30_000;
 
 /// A resource that changed in the revision that is an alarm's suspected cause.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ChangedResource {
     #[serde(rename = "type")]

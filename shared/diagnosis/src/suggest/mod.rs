@@ -22,7 +22,7 @@ pub use timeouts::timeouts;
 /// Maximum length of a suggested policy's name. The name becomes a label value, which Kubernetes limits to this length.
 const MAX_NAME: usize = 63;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Suggestions {
     pub items: Vec<Suggestion>,
     /// Calls for which nothing is suggested, each with the reason.
@@ -32,7 +32,7 @@ pub struct Suggestions {
 }
 
 /// The response of `GET /meshes/MESH/_suggestions/…`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct SuggestionsBody {
     /// The time span that the traffic statistics cover, in seconds. If the zones cover different spans, this is the shortest one.
     pub seconds: u64,
@@ -41,7 +41,7 @@ pub struct SuggestionsBody {
     pub missing: Vec<Missing>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Suggestion {
     pub resource: Value,
     /// The measurements that the suggestion is based on.
@@ -49,7 +49,8 @@ pub struct Suggestion {
 }
 
 /// An unused entry of a permission's `allow` or `allowWithShadowDeny` list.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "UnusedRule")]
 pub struct Unused {
     pub policy: String,
     pub field: String,

@@ -6,7 +6,7 @@ use super::{Finding, Step};
 use crate::Verdict;
 
 /// The overall verdict on a call, derived from all findings.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Outcome {
     /// Nothing that was checked speaks against the call.
@@ -21,8 +21,9 @@ pub enum Outcome {
 }
 
 /// The response body for an explanation.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "Explanation")]
 pub struct Answer {
     /// No step has failed. `outcome` says more.
     pub works: bool,

@@ -49,8 +49,9 @@ pub(crate) use permission::{allows, is_about};
 pub use zone_copies::{add_zone_copies, zones_on_path};
 
 /// The steps of a call, in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "CallStep")]
 pub enum Step {
     /// The caller has a proxy that is connected.
     Caller,
@@ -92,7 +93,8 @@ pub enum Step {
 }
 
 /// The result of one step.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "CallFinding")]
 pub struct Finding {
     pub step: Step,
     pub verdict: Verdict,

@@ -193,7 +193,7 @@ async fn the_audit_log_names_who_and_what_and_no_token() {
 async fn an_accepted_token_is_remembered_no_longer_than_it_is_valid() {
     let server = Server::global().await;
     let token = server.user_token("jane", &[]);
-    let authenticator = crate::auth::Authenticator::default();
+    let authenticator = crate::access::Authenticator::default();
     let headers = HeaderMap::from_iter([(header::AUTHORIZATION, format!("Bearer {token}").parse().unwrap())]);
     let ask = |now| authenticator.authenticate(&server.memory.now(), &headers, now);
     let now = OffsetDateTime::now_utc();

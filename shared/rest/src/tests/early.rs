@@ -125,7 +125,7 @@ async fn routes_of_others_are_always_answered_on_the_newest() {
         instance_id: String::new(),
         based_on_kuma: None,
     };
-    let more = Router::new().route("/more", axum::routing::put(async || StatusCode::OK));
+    let more = crate::routes! { [] PUT "/more" => |_| async { crate::ok(&()) }, Reader; };
     let api = Api::new(Site::Global, leader.clone(), info, Value::Null, Stages::default());
     let with_more = Server {
         router: crate::router_with(api, more),

@@ -1,4 +1,4 @@
-//! Tests the OpenAPI document: it lists every route, each listed route responds, and its examples can be written.
+//! Tests the declarations of routes: the OpenAPI document is complete, the declared rights are enforced, and the examples can be written.
 
 use std::collections::BTreeSet;
 
@@ -18,46 +18,97 @@ fn operations(document: &Value) -> impl Iterator<Item = (&str, &str, &Value)> {
     })
 }
 
-/// Scans the source files, and returns the path patterns of all routes that they register.
-fn routes_in_sources() -> BTreeSet<String> {
-    let crates = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-    let mut files = vec![
-        std::path::PathBuf::from(crates).join("rest/src/routes"),
-        std::path::PathBuf::from(crates).join("plane/src"),
-    ];
-    let mut found = BTreeSet::new();
-    while let Some(path) = files.pop() {
-        if path.is_dir() {
-            files.extend(std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-            continue;
-        }
-        let text = std::fs::read_to_string(path).unwrap();
-        let text = text.split("#[cfg(test)]").next().unwrap();
-        for route in text.split(".route(").skip(1) {
-            let route = route.trim_start().trim_start_matches("&format!(");
-            let Some((path, _)) = route.strip_prefix('"').and_then(|route| route.split_once('"')) else {
-                continue;
-            };
-            let path = path
-                .replace("{proxy}", "/meshes/{mesh}/dataplanes/{name}")
-                .replace("{{", "{")
-                .replace("}}", "}");
-            found.insert(path);
-        }
-    }
-    found
+/// Fills in the parameters of a path.
+fn filled(path: &str) -> String {
+    let path = path.replace("{mesh}", "default").replace("{question}", "stats");
+    Vec::from_iter(path.split('/').map(|part| if part.starts_with('{') { "x" } else { part })).join("/")
 }
 
 #[tokio::test]
-async fn every_route_is_described() {
+async fn only_streams_and_raw_dumps_lack_a_schema() {
+    for server in [Server::global().await, Server::zone().await] {
+        let (document, mut untyped) = (description(&server).await, BTreeSet::new());
+        for (path, method, operation) in operations(&document) {
+            for response in operation["responses"].as_object().unwrap().values() {
+                let mut content = response["content"].as_object().unwrap().clone();
+                content.retain(|media, _| !["text/event-stream", "application/x-ndjson"].contains(&media.as_str()));
+                assert!(!content.is_empty(), "{method} {path} declares no response");
+                if content.values().any(|body| body["schema"] == json!({})) {
+                    untyped.insert(path);
+                }
+            }
+        }
+        assert_eq!(
+            untyped,
+            ["/config", "/meshes/{mesh}/dataplanes/{name}/{question}", "/openapi.json"].into()
+        );
+    }
+}
+
+#[tokio::test]
+async fn every_schema_has_a_name_of_its_own() {
     let document = description(&Server::global().await).await;
-    let described: BTreeSet<String> = operations(&document).map(|(path, ..)| path.to_owned()).collect();
-    let is_made_of_kinds = |path: &String| path.contains("{item}") || path.contains("{collection}");
-    let missing: Vec<String> = routes_in_sources()
-        .into_iter()
-        .filter(|path| !is_made_of_kinds(path) && !described.contains(path))
-        .collect();
-    assert_eq!(missing, Vec::<String>::new());
+    let schemas = document["components"]["schemas"].as_object().unwrap();
+    let numbered = Vec::from_iter(schemas.keys().filter(|name| name.ends_with(char::is_numeric)));
+    assert!(
+        numbered.is_empty(),
+        "two types have one name; use `#[schemars(rename)]`: {numbered:?}"
+    );
+    for kind in crate::routing::served_kinds() {
+        assert_eq!(schemas[kind.name()]["properties"]["type"]["const"], kind.name());
+    }
+    for reference in document.to_string().split("#/components/schemas/").skip(1) {
+        let name = reference.split('"').next().unwrap();
+        assert!(schemas.contains_key(name), "{name} is missing");
+    }
+}
+
+#[tokio::test]
+async fn a_caller_without_a_token_is_denied_where_the_document_says_so() {
+    for server in [Server::global().await, Server::zone().await] {
+        // A rotation looks for its MeshIdentity first. The test beside the demo covers it.
+        for (path, method, operation) in operations(&description(&server).await).filter(|(path, ..)| !path.ends_with("_rotation")) {
+            let request = http::Request::builder()
+                .method(method.to_ascii_uppercase().as_str())
+                .uri(filled(path));
+            let response = server.router.clone().oneshot(request.body(axum::body::Body::empty()).unwrap());
+            let status = response.await.unwrap().status();
+            assert_eq!(status == 403, operation["security"].is_array(), "{method} {path}: {status}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_added_route_is_checked_and_described_by_its_declaration() {
+    let server = Server::global().await;
+    let info = Info {
+        hostname: String::new(),
+        version: String::new(),
+        instance_id: String::new(),
+        based_on_kuma: None,
+    };
+    let api = Api::new(Site::Global, Arc::new(server.memory.clone()), info, Value::Null, Stages::default());
+    let handler = |_: crate::Call| async { crate::ok(&true) };
+    let more = crate::routes! { [tag: "More"]
+        /// An open route
+        GET "/open" => handler, Reader, query: [MESH];
+        GET "/closed" => handler, Admin("it");
+        GET "/forgetful" => handler, Admin("it"), authorizes_late: true;
+    };
+    let router = crate::router_with(api, more);
+    let server = Server { router, ..server };
+    for (path, status) in [("/open?mesh=a", 200), ("/open?zone=a", 400), ("/closed", 403), ("/forgetful", 500)] {
+        let request = http::Request::get(path).body(axum::body::Body::empty()).unwrap();
+        assert_eq!(server.router.clone().oneshot(request).await.unwrap().status(), status, "{path}");
+    }
+    let open = &description(&server).await["paths"]["/open"]["get"];
+    assert_eq!([&open["summary"], &open["parameters"][0]["name"]], ["An open route", "mesh"]);
+    assert_eq!(open["responses"]["200"]["content"]["application/json"]["schema"]["type"], "boolean");
+}
+
+#[tokio::test]
+async fn every_operation_has_an_id_and_texts() {
+    let document = description(&Server::global().await).await;
     let mut ids = BTreeSet::new();
     for (path, method, operation) in operations(&document) {
         assert!(
@@ -80,15 +131,8 @@ async fn every_route_is_described() {
 async fn what_is_described_is_there() {
     for server in [Server::global().await, Server::zone().await] {
         let document = description(&server).await;
-        // Skip the cluster routes, because this test server does not have them.
-        let elsewhere = ["/cluster", "/encryption", "/held-removals"];
-        for (path, method, _) in operations(&document).filter(|(path, ..)| !elsewhere.iter().any(|part| path.starts_with(part))) {
-            let real = path.replace("{mesh}", "default").replace("{question}", "stats");
-            let real = real
-                .split('/')
-                .map(|part| if part.starts_with('{') { "x" } else { part })
-                .collect::<Vec<_>>()
-                .join("/");
+        for (path, method, _) in operations(&document) {
+            let real = filled(path);
             let method: Method = method.to_ascii_uppercase().parse().unwrap();
             let got = server.admin(method.clone(), &real, &Value::Null).await;
             let text = got.text();

@@ -10,7 +10,7 @@ use super::{
     history::{P, permission},
     *,
 };
-use crate::rollback;
+use crate::writing::rollback_plan;
 
 /// Returns the items of the response field `list` as sorted strings of the form `operation type/name`.
 fn names(got: &Value, list: &str) -> Vec<String> {
@@ -346,7 +346,7 @@ async fn who_writes_in_between_wins() {
     let catalog = server.memory.now();
     let view = &catalog.durable;
     let differences = view.past().diff(one, view.revision(), KeyFilter::Matching(&|_| true)).unwrap();
-    let plan = rollback::plan(&api, &catalog, &[], differences, false);
+    let plan = rollback_plan::plan(&api, &catalog, &[], differences, false);
     server.put_p("three").await;
     let set = Changeset::atomic(RequestId(1), Timestamp(1), plan.ops);
     let applied = server.memory.apply(&Command::Change(set));

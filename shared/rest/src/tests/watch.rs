@@ -8,7 +8,7 @@ use super::{
     table::{As, Table, gets},
     *,
 };
-use crate::routes::watch::MAX_WATCHERS;
+use crate::routing::shared::MAX_WATCHERS;
 
 const LIST: &str = "/meshes/default/meshtrafficpermissions";
 const SSE: &str = "text/event-stream";

@@ -394,7 +394,7 @@ async fn only_so_many_may_wait_and_a_write_is_in_the_log_before_it_waits() {
     assert!(text.contains("MeshTrafficPermission/default/p") && text.contains("201"), "{text}");
 
     let mut reads = Vec::new();
-    for _ in 1..crate::wait::MAX_WAITERS {
+    for _ in 1..crate::routing::shared::MAX_WAITERS {
         let mut read = Box::pin(server.admin_get("/zones/_applied?wait=50s"));
         assert!(futures::poll!(&mut read).is_pending(), "it waits");
         reads.push(read);

@@ -17,7 +17,7 @@ use ursa_model::{
 use ursa_policy::{Destination, Destinations, Parsed, labels_of_backend, resolve_backend};
 use ursa_state::Catalog;
 
-use crate::error::MAX_VIOLATIONS;
+use crate::base::MAX_VIOLATIONS;
 
 /// Returns the warnings about a route's backends. Each warning names its field.
 pub(super) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {

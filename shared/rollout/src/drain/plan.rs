@@ -30,8 +30,9 @@ const WINDOW: u64 = 60;
 const MAX_LISTED: usize = 200;
 
 /// The effect that a zone's drain would have, if it began now.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
+#[schemars(rename = "DrainPlan")]
 pub struct Plan {
     /// The services whose calls stay in the zone.
     pub stays: Vec<Staying>,
@@ -47,7 +48,7 @@ pub struct Plan {
 }
 
 /// A service or gateway whose calls stay in the drained zone.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Staying {
     pub mesh: String,
@@ -57,7 +58,7 @@ pub struct Staying {
 }
 
 /// A service whose calls leave the drained zone.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Moving {
     pub mesh: String,
@@ -70,7 +71,7 @@ pub struct Moving {
 }
 
 /// Another zone that takes over calls to a service during a drain.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Taker {
     pub zone: String,

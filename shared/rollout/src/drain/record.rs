@@ -24,7 +24,7 @@ const STEPS: [u8; 3] = [10, 50, DRAINED];
 const MAX_PERIODS: usize = 16;
 
 /// The direction in which calls move.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Goal {
     /// Calls leave the zone.
     Drain,
@@ -50,7 +50,8 @@ impl Goal {
 }
 
 /// The progress of a drain or undrain.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "DrainPhase")]
 pub enum Phase {
     Draining,
     /// The calls have left the zone. If the drain is a drill (a timed test), they come back automatically at a set time.
@@ -66,7 +67,7 @@ pub enum Phase {
 }
 
 /// Statistics of the calls that a drain affects, for one period: either the time before the drain, or one of its steps.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Period {
     /// `before`, `draining`, `drained` or `undraining`.
@@ -85,7 +86,7 @@ pub struct Period {
 }
 
 /// The stored state of a zone's newest drain or undrain. Zones read only its [`Shift`].
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Record {
     #[serde(flatten)]
@@ -257,8 +258,9 @@ impl Drain {
 }
 
 /// The response to `GET /zones/{name}/_drain`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
+#[schemars(rename = "DrainStatus")]
 pub struct Status {
     pub zone: String,
     #[serde(flatten)]

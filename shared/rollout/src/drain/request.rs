@@ -24,8 +24,9 @@ const DRILL_LIMITS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration
 const EXTRA_LATENCY_LIMITS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(60);
 
 /// The body of `POST /zones/{name}/_drain` and `_undrain`. Unknown fields are rejected, so that a misspelt `dryRun` cannot start a drain.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "DrainRequest")]
 pub struct Request {
     /// Return the plan, and do not start the drain.
     pub dry_run: bool,
@@ -45,8 +46,9 @@ pub struct Request {
 }
 
 /// The response to `POST /zones/{name}/_drain` and `_undrain`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
+#[schemars(rename = "DrainResult")]
 pub struct Answer {
     /// The plan of a drain. An undrain has none.
     #[serde(skip_serializing_if = "Option::is_none")]

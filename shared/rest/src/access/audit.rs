@@ -1,0 +1,93 @@
+//! The audit log: tracing events with target `audit`, one line for every write, token use and denied request. Each has the user, the
+//! address, the action and the revision, and never a token or a secret.
+
+use std::{fmt, net::SocketAddr};
+
+use http::{Method, StatusCode};
+use tracing::info;
+use ursa_state::{
+    Revision,
+    events::{Reason, Recorder, Report, Subject},
+};
+
+use super::auth::Caller;
+
+/// The tracing target of all audit log events.
+pub(crate) const TARGET: &str = "audit";
+
+struct Address(Option<SocketAddr>);
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(addr) => addr.fmt(f),
+            None => f.write_str("unknown"),
+        }
+    }
+}
+
+/// Logs that a token was accepted.
+pub(crate) fn token_used(caller: &Caller, method: &Method, path: &str) {
+    if let Some(jti) = &caller.jti {
+        info!(target: TARGET, event = "token_used", user = %caller.user.name, jti, peer = %Address(caller.peer), %method, path);
+    }
+}
+
+/// Logs that a token was refused.
+pub(crate) fn token_refused(peer: Option<SocketAddr>, method: &Method, path: &str, reason: &dyn fmt::Display) {
+    info!(target: TARGET, event = "token_refused", peer = %Address(peer), %method, path, %reason);
+}
+
+/// Logs that the caller lacks permission, and records an event.
+pub(crate) fn denied(caller: &Caller, method: &Method, path: &str, what: &dyn fmt::Display, events: &Recorder) {
+    info!(target: TARGET, event = "denied", user = %caller.user.name, peer = %Address(caller.peer), %method, path, %what);
+    // Leave the request path out of the event. Otherwise a client that tries many paths would flood the event log.
+    let message = format!("cannot access {what}");
+    events.record(Report::new(Reason::AccessDenied, Subject::user(&caller.user.name), message));
+}
+
+/// Logs the result of a write.
+pub(crate) fn written(
+    caller: &Caller,
+    method: &Method,
+    subject: &str,
+    revision: Revision,
+    status: StatusCode,
+    request_id: &dyn fmt::Display,
+) {
+    info!(
+        target: TARGET, event = "write", user = %caller.user.name, jti = caller.jti.as_deref().unwrap_or_default(), peer = %Address(caller.peer),
+        %method, subject, revision, status = status.as_u16(), %request_id
+    );
+}
+
+/// Logs that the store refused a write, or that the write's outcome is unknown.
+pub(crate) fn write_failed(caller: &Caller, method: &Method, subject: &str, reason: &dyn fmt::Display, request_id: &dyn fmt::Display) {
+    info!(
+        target: TARGET, event = "write_failed", user = %caller.user.name, jti = caller.jti.as_deref().unwrap_or_default(),
+        peer = %Address(caller.peer), %method, subject, %reason, %request_id
+    );
+}
+
+/// Logs that a token was issued, and records an event.
+pub(crate) fn token_issued(
+    caller: &Caller,
+    kind: &dyn fmt::Display,
+    subject: &str,
+    jti: &str,
+    expires: time::OffsetDateTime,
+    revision: Revision,
+    events: &Recorder,
+) {
+    let end = ursa_model::Timestamp(u64::try_from(expires.unix_timestamp()).unwrap_or_default() * 1000).rfc3339();
+    let message = format!(
+        "{} created a {kind} token for {subject}, with id {jti}, which expires at {end}",
+        caller.user.name
+    );
+    let report = Report::new(Reason::TokenIssued, Subject::user(&caller.user.name), message);
+    events.record(report);
+    info!(
+        target: TARGET, event = "token_issued", user = %caller.user.name, peer = %Address(caller.peer), %kind, subject, issued = jti, %expires,
+        revision
+    );
+}

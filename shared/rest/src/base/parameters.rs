@@ -1,0 +1,62 @@
+//! The query parameters that several routes share, and the check for unknown ones. Ignoring those would mislead: a write with a misspelt
+//! `wait` would not wait, and a misspelt `subject` would return all events.
+use ursa_model::read::nearest;
+
+use super::{error::Error, query::Query};
+
+/// A query parameter.
+#[derive(Clone, Copy, Debug)]
+pub struct Parameter {
+    pub(crate) name: &'static str,
+    /// The value's type in JSON Schema.
+    pub(crate) kind: &'static str,
+    pub(crate) about: &'static str,
+}
+
+pub(crate) const fn typed(name: &'static str, kind: &'static str, about: &'static str) -> Parameter {
+    Parameter { name, kind, about }
+}
+
+/// Declares a parameter whose value is a text.
+pub const fn text(name: &'static str, about: &'static str) -> Parameter {
+    typed(name, "string", about)
+}
+
+/// Declares a parameter whose value is `true` or `false`.
+pub const fn flag(name: &'static str, about: &'static str) -> Parameter {
+    typed(name, "boolean", about)
+}
+
+pub(crate) const STALE: Parameter = flag("stale", "Read this node's own state, without asking the leader");
+pub(crate) const SIZE: Parameter = typed("size", "integer", "Items per page, 1 to 1000");
+pub(crate) const OFFSET: Parameter = typed("offset", "integer", "Number of items to skip");
+pub(crate) const NAME_PART: Parameter = text("name", "Only names that contain this text");
+pub(crate) const NAME: Parameter = text("name", "Only the resource with this name");
+pub(crate) const TYPE: Parameter = text("type", "Only items of this type");
+pub(crate) const MESH: Parameter = text("mesh", "In this mesh");
+pub(crate) const ZONE: Parameter = text("zone", "Only items of this zone");
+pub(crate) const REVISION: Parameter = text("revision", "Read at this revision, or at a time such as 2026-01-31T10:00:00Z");
+pub(crate) const HISTORY: Parameter = text("history", "The history that the revision belongs to");
+pub(crate) const WINDOW: Parameter = text("window", "Length of the time window, such as 5m; at most 7d");
+pub(crate) const WAIT: Parameter = text("wait", "Wait at most this time, such as 5s, until all zones have the revision");
+pub(crate) const WAIT_FOR_PROXIES: Parameter = text("waitForProxies", "Wait at most this time until the proxies run the change");
+pub(crate) const FORCE: Parameter = flag("force", "Write even if a cluster owns the resource, and abort its rollout");
+pub(crate) const DRY_RUN: Parameter = flag("dryRun", "Only show what would change");
+
+/// Rejects a parameter that is not `known`. A `lenient` check rejects it only if its name resembles a known one.
+pub(crate) fn check(query: &Query, known: &[&str], lenient: bool) -> Result<(), Error> {
+    for name in query.names() {
+        // Treat `filter[labels.team]` as the parameter `filter`.
+        let name = name.split_once('[').map_or(name, |(name, _)| name);
+        if known.contains(&name) {
+            continue;
+        }
+        let hint = match nearest(name, known) {
+            Some(near) => format!("did you mean {near:?}?"),
+            None if lenient => continue,
+            None => format!("known here are: {}", known.join(", ")),
+        };
+        return Err(Error::bad_request(format_args!("unknown query parameter {name:?}, {hint}")));
+    }
+    Ok(())
+}

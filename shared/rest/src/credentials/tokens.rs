@@ -1,0 +1,347 @@
+//! Issues and renews tokens for proxies, zones and users, with the newest signing key in the store.
+//!
+//! Source: Kuma, `pkg/tokens/builtin/server/webservice.go` and `pkg/plugins/authn/api-server/tokens/ws/server`. Unlike in Kuma, the caller's permission is
+//! checked first, and a body that is not JSON gets an error that says so.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use axum::response::IntoResponse;
+use serde::Deserialize;
+use time::OffsetDateTime;
+use tokio::task::spawn_blocking;
+use tracing::error;
+use ursa_backend::{fleet, keys};
+use ursa_model::{
+    Kind, ResourceKey, Violations,
+    duration::GoDuration,
+    kind::access_role::{Access, Action, token_tags},
+    name,
+};
+use ursa_pki::token::{self, Claims, DataplaneClaims, Family, IssueError, Issued, UnverifiedClaims, UserClaims, ZoneClaims, stored::NoKey};
+use ursa_runtime::error::Chain;
+
+use crate::access::{User, audit};
+use crate::base::{Error, RawAnswer};
+use crate::routes;
+use crate::routing::{Call, Input, Route};
+
+const INVALID: &str = "Invalid request";
+const ISSUE: &str = "Could not issue a token";
+/// Default lifetime of dataplane and zone tokens: ten years.
+pub(super) const DEFAULT_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+/// Lifetime of an enrolled machine's token. The machine renews it automatically.
+pub(super) const MACHINE_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { [tag: "Access", lenient: true, media: ["text/plain"]]
+        /// Issue a token for a proxy
+        POST "/tokens/dataplane" => dataplane, AnyRole("generate dataplane token"),
+            condition: "The role needs GENERATE_DATAPLANE_TOKEN for the mesh and the tags.",
+            example: r#"{"mesh": "default", "name": "web-1", "workload": "web", "tags": {}, "validFor": "720h"}"#;
+        /// Issue a token for a zone control plane
+        POST "/tokens/zone" => zone, Granted(Access::GenerateZoneToken, "generate zone token"),
+            example: r#"{"zone": "east", "scope": ["cp"], "validFor": "720h"}"#;
+        /// Issue a token for a user of this API
+        POST "/tokens/user" => user, Granted(Access::GenerateUserToken, "generate user token"),
+            condition: "Only an administrator may issue the token of an administrator.",
+            example: r#"{"name": "jane", "groups": ["shop"], "validFor": "24h"}"#;
+        /// Exchange a valid zone or proxy token for a new one
+        POST "/tokens/renew" => renew, Public, example: r#"{"token": "eyJ…"}"#;
+    }
+}
+
+/// The claims and the lifetime of a proxy's token.
+#[derive(Default, Deserialize, schemars::JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+struct DataplaneTokenRequest {
+    name: String,
+    mesh: String,
+    tags: BTreeMap<String, Vec<String>>,
+    r#type: String,
+    workload: String,
+    valid_for: String,
+}
+
+async fn dataplane(call: Call, body: Input<DataplaneTokenRequest>) -> RawAnswer {
+    let request = body.fields(&call).await?;
+    let claims = DataplaneClaims {
+        name: request.name,
+        mesh: request.mesh,
+        tags: request.tags,
+        proxy_type: request.r#type,
+        workload: request.workload,
+        machine: None,
+    };
+    let tags = token_tags(&claims.workload, claims.tags.clone());
+    call.require(
+        &[Action::DataplaneToken {
+            mesh: &claims.mesh,
+            tags: &tags,
+        }],
+        "generate dataplane token",
+    )?;
+    let mut found = Violations::default();
+    if claims.mesh.is_empty() {
+        found.add("mesh", "cannot be empty");
+    } else if let Err(why) = name::check_stored_name(&claims.mesh) {
+        found.add("mesh", why.to_string());
+    }
+    if !matches!(claims.proxy_type.as_str(), "" | "dataplane") {
+        let kind = &claims.proxy_type;
+        found.add("type", format!("{kind} is not a valid proxy type: {}", without_type(kind)));
+    }
+    let life = life(&request.valid_for, Some(DEFAULT_LIFE), &mut found);
+    refuse(found)?;
+    let family = Family::dataplane(&claims.mesh);
+    let mesh = claims.mesh.clone();
+    let subject = format!("{}/{}", claims.mesh, claims.name);
+    issue(&call, family, mesh, claims, life, subject).await
+}
+
+/// Returns the advice for a token request with an unsupported proxy type. Kuma had types for zone proxies until 2.14; since 3.0 every proxy is a Dataplane.
+/// Source: Kuma, `pkg/tokens/builtin/server/webservice.go`, `DataplaneProxyType` in `api/mesh/v1alpha1/dataplane_helpers.go`.
+fn without_type(proxy_type: &str) -> &'static str {
+    match proxy_type {
+        "ingress" | "egress" => {
+            "a zone proxy is a Dataplane with listeners, so leave the type out; the token of a zone ingress needs the tag kuma.io/listener-zoneingress=enabled"
+        }
+        _ => "leave it out",
+    }
+}
+
+/// The claims and the lifetime of a zone's token.
+#[derive(Default, Deserialize, schemars::JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+struct ZoneTokenRequest {
+    zone: String,
+    scope: Vec<String>,
+    valid_for: String,
+}
+
+async fn zone(call: Call, body: Input<ZoneTokenRequest>) -> RawAnswer {
+    let ZoneTokenRequest { zone, scope, valid_for } = body.fields(&call).await?;
+    let claims = ZoneClaims { zone, scope };
+    let mut found = Violations::default();
+    if claims.zone.is_empty() {
+        found.add("zone", "cannot be empty");
+    } else if !name::is_dns1035_label(&claims.zone) {
+        found.add("zone", name::InvalidName::NotLabel.to_string());
+    }
+    if claims.scope.iter().any(|s| !matches!(s.as_str(), "cp" | "ingress" | "egress")) {
+        found.add("scope", "must be any of: cp, ingress, egress");
+    }
+    let life = life(&valid_for, Some(DEFAULT_LIFE), &mut found);
+    refuse(found)?;
+    let subject = claims.zone.clone();
+    issue(&call, Family::zone(), String::new(), claims, life, subject).await
+}
+
+/// The claims and the lifetime of a user's token.
+#[derive(Default, Deserialize, schemars::JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+struct UserTokenRequest {
+    name: String,
+    groups: Vec<String>,
+    valid_for: String,
+}
+
+async fn user(call: Call, body: Input<UserTokenRequest>) -> RawAnswer {
+    let UserTokenRequest { name, groups, valid_for } = body.fields(&call).await?;
+    let claims = UserClaims { name, groups };
+    let user = User {
+        name: claims.name.clone(),
+        groups: claims.groups.clone(),
+    };
+    if call.api().access.is_admin(&user) {
+        call.require_admin("generate the token of an administrator")?;
+    }
+    let mut found = Violations::default();
+    if claims.name.is_empty() {
+        found.add("name", "cannot be empty");
+    }
+    let life = life(&valid_for, None, &mut found);
+    refuse(found)?;
+    let subject = claims.name.clone();
+    issue(&call, Family::user(), String::new(), claims, life, subject).await
+}
+
+/// A valid token of a zone or a proxy.
+#[derive(Default, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+struct RenewalRequest {
+    token: String,
+}
+
+/// `POST /tokens/renew`: exchanges a valid zone or proxy token for a new one with the same claims and lifetime. No other token is needed.
+async fn renew(call: Call, body: Input<RenewalRequest>) -> RawAnswer {
+    let shown = body.fields(&call).await?.token;
+    let claimed =
+        UnverifiedClaims::of(shown.trim()).ok_or_else(|| Error::invalid_field(INVALID, "token", "is not a zone or proxy token"))?;
+    match claimed.kind {
+        token::Kind::Zone => renewed::<ZoneClaims>(&call, shown.trim(), Family::zone(), claimed, |claims| Some(claims.zone.clone())).await,
+        _ => {
+            let family = Family::dataplane(&claimed.mesh);
+            renewed::<DataplaneClaims>(&call, shown.trim(), family, claimed, |claims| {
+                let holds_place = |machine: &str| fleet::holds_place(&call.catalog.durable, machine);
+                let is_valid = claims.machine.as_deref().is_none_or(holds_place);
+                is_valid.then(|| format!("{}/{}", claims.mesh, claims.name))
+            })
+            .await
+        }
+    }
+}
+
+/// Issues a new token to replace the token `shown`. `subject` returns the name of the token's holder, or `None` if that holder is no longer
+/// allowed to have a token.
+async fn renewed<C: Claims + Send + 'static>(
+    call: &Call,
+    shown: &str,
+    family: Family,
+    claimed: UnverifiedClaims,
+    subject: impl FnOnce(&C) -> Option<String>,
+) -> RawAnswer {
+    let secrets = keys::of_family(&call.catalog, &family, &claimed.mesh);
+    let known = family.read(keys::named(&secrets));
+    let valid = token::validate::<C>(shown, &known.keys, &known.revoked, OffsetDateTime::now_utc());
+    let valid = valid.and_then(|valid| match subject(&valid.claims) {
+        Some(subject) => Ok((valid, subject)),
+        None => Err(token::Error::Revoked { jti: valid.jti }),
+    });
+    let (valid, subject) = valid.map_err(|reason| {
+        audit::token_refused(call.caller.peer, &call.method, call.uri.path(), &reason);
+        Error::unauthenticated()
+    })?;
+    let subject = format!("{subject}, in the place of {}", valid.jti);
+    issue(call, family, claimed.mesh, valid.claims, claimed.life, subject).await
+}
+
+pub(super) fn refuse(found: Violations) -> Result<(), Error> {
+    if found.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::invalid(INVALID, found))
+    }
+}
+
+/// Parses a token's lifetime. An empty text gives `default`; without a default the text is required.
+pub(super) fn life(text: &str, default: Option<Duration>, found: &mut Violations) -> Duration {
+    if text.is_empty() {
+        return default.unwrap_or_else(|| {
+            found.add("validFor", "cannot be empty");
+            Duration::ZERO
+        });
+    }
+    match text.parse::<GoDuration>() {
+        Ok(GoDuration(life)) if life >= Duration::from_secs(1) => life,
+        Ok(GoDuration(Duration::ZERO)) => {
+            found.add("validFor", "cannot be empty or nil");
+            Duration::ZERO
+        }
+        Ok(_) => {
+            found.add("validFor", "must be at least a second");
+            Duration::ZERO
+        }
+        Err(why) => {
+            found.add("validFor", format!("is invalid: {why}"));
+            Duration::ZERO
+        }
+    }
+}
+
+/// Why signing failed.
+enum Failure {
+    Key(NoKey),
+    Issue(IssueError),
+}
+
+async fn issue<C: Claims + Send + 'static>(
+    call: &Call,
+    family: Family,
+    mesh: String,
+    claims: C,
+    life: Duration,
+    subject: String,
+) -> RawAnswer {
+    let token = sign(call, family, mesh, claims, life, subject).await?.token;
+    Ok(([(http::header::CONTENT_TYPE, "text/plain")], token).into_response())
+}
+
+/// Issues a token, signed with the newest signing key for tokens of this `family`.
+pub(super) async fn sign<C: Claims + Send + 'static>(
+    call: &Call,
+    family: Family,
+    mesh: String,
+    claims: C,
+    life: Duration,
+    subject: String,
+) -> Result<Issued, Error> {
+    let secrets = keys::of_family(&call.catalog, &family, &mesh);
+    let prefix = family.prefix().to_owned();
+    // Signing takes a millisecond of CPU time, so it runs on a blocking thread.
+    let signed = spawn_blocking(move || {
+        let (key_id, key) = family.signing_key(keys::named(&secrets)).map_err(Failure::Key)?;
+        token::issue(&key, &key_id, &claims, life, OffsetDateTime::now_utc()).map_err(Failure::Issue)
+    });
+    match signed.await {
+        Ok(Ok(issued)) => {
+            audit::token_issued(
+                &call.caller,
+                &C::KIND,
+                &subject,
+                &issued.jti,
+                issued.expires_at,
+                call.catalog.durable.revision(),
+                &call.api().events,
+            );
+            Ok(issued)
+        }
+        Ok(Err(Failure::Key(why))) => Err(no_key(call, C::KIND, &why, &mesh)),
+        Ok(Err(Failure::Issue(why @ (IssueError::TooLong | IssueError::Validity(_))))) => {
+            let field = if matches!(why, IssueError::TooLong) { "" } else { "validFor" };
+            Err(Error::invalid_field(INVALID, field, why.to_string()))
+        }
+        Ok(Err(Failure::Issue(why))) => {
+            error!(prefix, error = %Chain(&why), "cannot sign a token");
+            Err(Error::internal(ISSUE))
+        }
+        Err(why) => {
+            error!(prefix, error = %Chain(&why), "the thread that signs a token failed");
+            Err(Error::internal(ISSUE))
+        }
+    }
+}
+
+/// Builds the error for a missing or invalid signing key. It tells the operator how to fix the stored secrets.
+fn no_key(call: &Call, tokens: token::Kind, why: &NoKey, mesh: &str) -> Error {
+    let (kind, place) = if mesh.is_empty() {
+        (Kind::GlobalSecret, String::new())
+    } else {
+        (Kind::Secret, format!(" in mesh {mesh:?}"))
+    };
+    match why {
+        NoKey::Missing { name } => Error::signing_key(format!(
+            "there is no signing key: {kind} of name {name:?}{place} is not found; {}",
+            without_key(call, tokens, mesh)
+        )),
+        NoKey::Unusable { name, source } => Error::broken_signing_key(format!(
+            "{kind} {name:?}{place} cannot be used ({source}): replace it, or delete it to sign with the key before it"
+        )),
+    }
+}
+
+/// Explains what to do if a signing key is missing. The private key for zone tokens never leaves the global control plane; a federated zone
+/// has only the public key. Source: Kuma, `EnsureZoneTokenSigningKeyExists` in `pkg/defaults/components.go`,
+/// `MapZoneTokenSigningKeyGlobalToPublicKey` in `pkg/kds/context/context.go`.
+fn without_key(call: &Call, tokens: token::Kind, mesh: &str) -> &'static str {
+    let of_the_global = call.api().site.is_federated();
+    match tokens {
+        token::Kind::Zone if of_the_global => "zone tokens are issued by the global control plane: ask there",
+        token::Kind::Dataplane if ResourceKey::mesh_itself(mesh).is_ok_and(|key| call.catalog.get(&key).is_none()) => {
+            "there is no such mesh"
+        }
+        token::Kind::Dataplane if of_the_global => {
+            "it comes from the global control plane, which makes it with the mesh and can issue the token too"
+        }
+        _ => "store a key that `kumactl generate signing-key` makes under this name",
+    }
+}

@@ -1,0 +1,11 @@
+//! Describes the API: the control plane, its caller, its kinds, and the OpenAPI document.
+mod examples;
+mod index;
+mod openapi;
+mod schemas;
+mod types;
+
+pub(crate) fn routes() -> Vec<crate::Route> {
+    let all = [index::routes(), types::routes()];
+    all.into_iter().flatten().collect()
+}

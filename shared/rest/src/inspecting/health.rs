@@ -1,0 +1,107 @@
+//! Runs the health checks of a control plane: for `GET /_health`, and in a zone for the global control plane. Both get their findings from
+//! the same functions, so the global control plane shows what the zone shows.
+
+use futures::future::{OptionFuture, join, join3};
+use ursa_backend::{Backend, Freshness};
+use ursa_diagnosis::{
+    Finding, Verdict,
+    check::{self, Check, Report, ZoneChecks, plane},
+    incident, service_calls,
+    services::Services,
+};
+use ursa_model::Timestamp;
+use ursa_questions::{question::Question, survey::Survey};
+use ursa_state::Catalog;
+use ursa_traffic::Query;
+
+use super::evidence::{collect, gather, judge};
+use super::lost;
+use crate::base::{Answer, Error, ok};
+use crate::routing::{Call, Route};
+use crate::{PlaneSource, routes};
+
+/// Maximum number of events about objects that are read for each reason.
+const MAX_OBJECT_EVENTS: usize = 5000;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { [tag: "Inspect", query: [MESH]]
+        /// Checks of zones, proxies, calls and rollouts, and the worst verdict
+        GET "/_health" => get, Reader;
+        /// The state of each service, with its reason and its calls
+        GET "/_health/services" => of_services, Reader;
+    }
+}
+
+async fn get(call: Call) -> Answer<Report> {
+    ok(&report(&call, mesh(&call)).await?)
+}
+
+async fn of_services(call: Call) -> Answer<Services> {
+    let evidence = gather(&call, mesh(&call), Some(Query::default())).await?;
+    let services = judge(move || service_calls::of(&evidence, &incident::of(&evidence).alarms));
+    ok(&services.await?)
+}
+
+fn mesh(call: &Call) -> Option<&str> {
+    Some(call.query.first("mesh")).filter(|mesh| !mesh.is_empty())
+}
+
+/// Runs the checks of the mesh. `here` is the zone of this control plane.
+async fn of_mesh(backend: &dyn Backend, catalog: &Catalog, here: Option<&str>, mesh: Option<&str>) -> Result<Report, Error> {
+    let mut evidence = collect(backend, catalog, here, mesh, Some(Query::default())).await?;
+    if let Some(events) = backend.events() {
+        for (reason, age) in ursa_diagnosis::OBJECT_EVENTS {
+            let since = Timestamp(evidence.now.0.saturating_sub(age));
+            let found = lost::read(&*events, "", reason, since, MAX_OBJECT_EVENTS).await?;
+            evidence.object_events.extend(found);
+        }
+    }
+    judge(move || check::of(&evidence)).await
+}
+
+/// Runs all checks. A global control plane also asks its zones for their checks.
+async fn report(call: &Call, mesh: Option<&str>) -> Result<Report, Error> {
+    let api = call.api();
+    let zones = api.backend.respondent().filter(|_| api.site.is_global()).map(async |zones| {
+        let mesh = mesh.map(str::to_owned);
+        Survey::<ZoneChecks>::ask(&*zones, Question::Checks { mesh }).await
+    });
+    let (report, own, zones) = join3(
+        of_mesh(&*api.backend, &call.catalog, api.site.zone_name(), mesh),
+        OptionFuture::from(api.plane.as_ref().map(|state| state())),
+        OptionFuture::from(zones),
+    )
+    .await;
+    let mut report = report?;
+    if let Some(own) = own {
+        report.add_own(plane::of(&own, Timestamp::now()));
+    }
+    if let Some(zones) = zones {
+        report.add_zones(&zones);
+    }
+    Ok(report)
+}
+
+/// Runs all checks of a zone, for the global control plane. It works without a quorum and with a full disk, because it must report both.
+pub async fn zone_checks(backend: &dyn Backend, state: &PlaneSource, zone: &str, mesh: Option<&str>) -> ZoneChecks {
+    let checked = async {
+        let catalog = backend.catalog(Freshness::Stale).await.map_err(|why| Error::unavailable(&why))?;
+        of_mesh(backend, &catalog, Some(zone), mesh).await
+    };
+    let (report, own) = join(checked, state()).await;
+    let mut checks = ZoneChecks {
+        zone: zone.to_owned(),
+        of_mesh: Vec::new(),
+        own: plane::of(&own, Timestamp::now()),
+        held: own.held.as_ref().filter(|held| held.count > 0).map(plane::held_titles),
+    };
+    match report {
+        Ok(report) => checks.of_mesh = report.checks,
+        Err(error) => {
+            let message = format!("The proxies and policies could not be checked: {}", error.title());
+            let unknown = Finding::new(Verdict::Unknown, message, "The log of the zone control plane says why");
+            checks.own.extend(Check::all("mesh", vec![unknown]));
+        }
+    }
+    checks
+}

@@ -1,0 +1,71 @@
+//! `GET /dataplanes/_lost`, for all meshes or one: proxies that died in the last day and did not return. Their Dataplanes are deleted, so the list
+//! comes from this node's events.
+
+use std::collections::{BTreeSet, HashMap};
+
+use ursa_api::lists::List;
+use ursa_backend::{Backend, Events};
+use ursa_diagnosis::LostProxy;
+use ursa_model::{Kind, ResourceKey, Timestamp};
+use ursa_state::{
+    Catalog,
+    events::{Event, Filter, Reason},
+};
+
+use crate::base::{Answer, Error, ok};
+use crate::routes;
+use crate::routing::{Call, Route};
+
+/// How long a lost proxy is listed, in milliseconds.
+const LISTED: u64 = 24 * 3600 * 1000;
+/// Maximum number of proxies in a response. The newest are kept.
+const MAX_LOST: usize = 1000;
+/// Maximum number of connection events examined, newest first. Enough for ten restarts of a zone with 10,000 proxies.
+const MAX_CONNECTIONS: usize = 100_000;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { [tag: "Inspect"]
+        /// Proxies of all meshes that died in the last day
+        GET "/dataplanes/_lost" => get, Reader;
+        /// Proxies that died in the last day
+        GET "/meshes/{mesh}/dataplanes/_lost" => get, Reader;
+    }
+}
+
+async fn get(call: Call) -> Answer<List<LostProxy>> {
+    let items = find(&*call.api().backend, &call.catalog, call.mesh()?).await?;
+    ok(&List::from_iter(items))
+}
+
+/// Finds the lost proxies of a mesh, or of all meshes if `mesh` is empty.
+pub(super) async fn find(backend: &dyn Backend, catalog: &Catalog, mesh: &str) -> Result<Vec<LostProxy>, Error> {
+    let mut lost = Vec::new();
+    if let Some(events) = backend.events() {
+        let day = Timestamp(Timestamp::now().0.saturating_sub(LISTED));
+        lost = read(&*events, mesh, Reason::ProxyLost, day, MAX_LOST).await?;
+        let mut seen = BTreeSet::new();
+        lost.retain(|Event { subject, .. }| {
+            let is_back = ResourceKey::new(Kind::Dataplane, &subject.mesh, &subject.name).is_ok_and(|key| catalog.get(&key).is_some());
+            !is_back && seen.insert((subject.mesh.clone(), subject.name.clone()))
+        });
+        // Remove the proxies that connected again after they were lost. Such a proxy may have shut down cleanly since, so a missing
+        // Dataplane does not prove that it is still lost.
+        if let Some(first) = lost.iter().map(|event| event.time).min() {
+            let connections = read(&*events, mesh, Reason::ProxyConnected, first, MAX_CONNECTIONS).await?;
+            let newest: HashMap<_, _> = connections.iter().rev().map(|event| (&event.subject, event.id)).collect();
+            lost.retain(|event| newest.get(&event.subject).is_none_or(|connected| *connected < event.id));
+        }
+    }
+    Ok(lost.into_iter().map(LostProxy::from).collect())
+}
+
+/// Reads the events that have this `reason`, newest first.
+pub(super) async fn read(events: &dyn Events, mesh: &str, reason: Reason, since: Timestamp, limit: usize) -> Result<Vec<Event>, Error> {
+    let filter = Filter {
+        mesh: mesh.to_owned(),
+        reason: reason.name().to_owned(),
+        since: Some(since),
+        ..Filter::default()
+    };
+    events.older(filter, None, limit).await.map_err(|why| Error::unavailable(&why))
+}

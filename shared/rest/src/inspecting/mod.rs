@@ -1,0 +1,30 @@
+//! Inspects the running mesh: policies of proxies, Envoys, traffic and health.
+mod confs;
+mod envoy;
+mod evidence;
+pub(crate) mod health;
+mod hostnames;
+mod layout;
+mod lost;
+mod rules;
+mod selection;
+mod suggestions;
+mod traffic;
+mod why;
+
+pub(crate) fn routes() -> Vec<crate::Route> {
+    let all = [
+        confs::routes(),
+        envoy::routes(),
+        health::routes(),
+        hostnames::routes(),
+        layout::routes(),
+        lost::routes(),
+        rules::routes(),
+        selection::routes(),
+        suggestions::routes(),
+        traffic::routes(),
+        why::routes(),
+    ];
+    all.into_iter().flatten().collect()
+}

@@ -1,0 +1,51 @@
+//! Suggests settings from the traffic in the last `window` ([`ursa_diagnosis::suggest`]). These requests change nothing.
+
+use ursa_diagnosis::{
+    suggest::{self, Suggestions, SuggestionsBody},
+    why::MeshState,
+};
+use ursa_model::{Timestamp, ZoneName};
+use ursa_traffic::{Query, ledger::Flow};
+
+use super::{evidence::ask_traffic, traffic};
+use crate::base::{Answer, Error, ok};
+use crate::routes;
+use crate::routing::{Call, Route};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { [tag: "Inspect", query: [WINDOW]]
+        /// Permissions that allow just the calls that were seen, and rules that no call used
+        GET "/meshes/{mesh}/_suggestions/permissions" => |call| answer(call, suggest::permissions), Reader;
+        /// Timeouts that fit the latency that was seen
+        GET "/meshes/{mesh}/_suggestions/timeouts" => |call| answer(call, suggest::timeouts), Reader;
+        /// For each workload, the list of the services that it was seen to call
+        GET "/meshes/{mesh}/_suggestions/reachable-backends" => |call| answer(call, suggest::reachable_backends), Reader;
+    }
+}
+
+async fn answer(call: Call, suggest: fn(&MeshState<'_>, &[Flow]) -> Suggestions) -> Answer<SuggestionsBody> {
+    let mesh = call.mesh()?.to_owned();
+    let wanted = Query {
+        mesh: Some(mesh.clone()),
+        ..traffic::query(&call, Query::MAX_WINDOW)?
+    };
+    // Computing a suggestion costs about as much as reading the store's history, so both share one concurrency limit.
+    let permit = call.history_permit().ok_or_else(Error::too_many_history_readers)?;
+    let (windows, missing) = ask_traffic(&call, wanted).await?;
+    let seconds = windows.iter().map(|window| window.seconds).min().unwrap_or(0);
+    let (catalog, here) = (call.catalog.clone(), call.api().site.zone().cloned());
+    let work = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        let flows: Vec<Flow> = windows.into_iter().flat_map(|window| window.flows).collect();
+        suggest(
+            &MeshState::new(&catalog, &mesh, here.as_ref().map(ZoneName::as_str), Timestamp::now()),
+            &flows,
+        )
+    });
+    let suggestions = work.await.map_err(|_| Error::internal("Could not make the suggestions"))?;
+    ok(&SuggestionsBody {
+        seconds,
+        suggestions,
+        missing,
+    })
+}

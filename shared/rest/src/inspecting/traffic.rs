@@ -1,0 +1,143 @@
+//! Call rates, results and latency between workloads and services, their history, and their alarms.
+//!
+//! The filters `mesh`, `zone` and `service` match either side of a call. A global control plane asks its zones for the data. The response
+//! field `missing` names the zones that did not respond.
+
+use serde::Deserialize;
+use serde::de::{IntoDeserializer, value};
+use ursa_diagnosis::incident;
+use ursa_model::{Kri, Timestamp, duration::GoDuration};
+use ursa_traffic::{
+    Callee, Query, TrafficSummary,
+    history::Tier,
+    picture::{ListOptions, Sort},
+    timeline::{self, History, Step},
+};
+
+use super::evidence::{ask_traffic, gather, judge, no_proxies};
+use crate::base::{Answer, Error, ok, parameters};
+use crate::routes;
+use crate::routing::{Call, Route};
+
+const TITLE: &str = "Could not read the traffic";
+
+pub(super) fn routes() -> Vec<Route> {
+    let service = parameters::text("service", "To or from this service");
+    let from = parameters::text("from", "Calls from this workload");
+    let to = parameters::text("to", "Calls to the service with this name or KRI");
+    routes! { [tag: "Inspect"]
+        /// Call rates, results and latency between workloads and services
+        GET "/traffic" => get, Reader, query: [MESH, ZONE, service, from, to, WINDOW, text("sort", "`worst`, `calls` or `slowest`"), SIZE];
+        /// Calls over time, step by step
+        GET "/traffic/history" => history, Reader,
+            query: [MESH, ZONE, service, from, to, WINDOW, text("step", "Length of one step, in whole minutes, such as 10m")];
+        /// Calls that got worse, since when, and the change that probably caused it
+        GET "/traffic/alarms" => alarms, Reader, query: [MESH, ZONE, service];
+    }
+}
+
+async fn get(call: Call) -> Answer<TrafficSummary> {
+    let wanted = query(&call, Query::default().window)?;
+    let options = ListOptions {
+        sort: sort(call.query.first("sort"))?,
+        size: call.query.size()?,
+    };
+    let (windows, missing) = ask_traffic(&call, wanted).await?;
+    ok(&TrafficSummary::of(&windows, missing, options))
+}
+
+async fn history(call: Call) -> Answer<History> {
+    let mut wanted = query(&call, Tier::Hours.length())?;
+    let (window, step) = (wanted.window, step(call.query.first("step"), wanted.window)?);
+    wanted.step = Some(step);
+    let now = Timestamp::now().0 / 1000;
+    let (windows, missing) = ask_traffic(&call, wanted).await?;
+    let steps = timeline::of(&windows, now, window, step).into_iter().map(|(begin, figures)| Step {
+        at: Timestamp(begin.saturating_mul(1000)).rfc3339(),
+        figures,
+    });
+    let steps = steps.collect();
+    ok(&History { step, steps, missing })
+}
+
+/// Parses the `step` parameter of `/traffic/history`, which is the interval between data points, into seconds. The default depends on the
+/// length of the time window, and gives at most 170 data points.
+fn step(text: &str, window: u64) -> Result<u64, Error> {
+    let (minute, hour) = (Tier::Minutes.length(), Tier::Hours.length());
+    let step = match text {
+        "" if window > Tier::Minutes.kept() => hour,
+        "" if window > 2 * hour => 10 * minute,
+        "" => minute,
+        text => seconds(text).unwrap_or(0),
+    };
+    let wrong = match step {
+        _ if !(minute..=Query::MAX_WINDOW).contains(&step) || !step.is_multiple_of(minute) => {
+            "must be whole minutes, such as 1m, 10m or 1h"
+        }
+        _ if window > Tier::Minutes.kept() && !step.is_multiple_of(hour) => "must be whole hours: minutes are kept for 24h",
+        _ => return Ok(step),
+    };
+    Err(Error::invalid_field(TITLE, "step", wrong))
+}
+
+/// Parses a duration such as `90s`, `24h` or `7d` into seconds.
+fn seconds(text: &str) -> Option<u64> {
+    match text.strip_suffix('d') {
+        Some(days) => days.parse::<u64>().ok()?.checked_mul(24 * 3600),
+        None => text.parse::<GoDuration>().ok().map(|time| time.0.as_secs()),
+    }
+}
+
+async fn alarms(call: Call) -> Answer<incident::Incidents> {
+    let wanted = query(&call, Query::default().window)?;
+    call.api().backend.respondent().ok_or_else(no_proxies)?;
+    // Gather the evidence for the whole mesh, and filter the alarms afterwards. The cause of an alarm may be in traffic that the filter
+    // excludes.
+    let evidence = gather(&call, wanted.mesh.as_deref(), None).await?;
+    let mut incidents = judge(move || incident::of(&evidence)).await?;
+    incidents
+        .alarms
+        .retain(|incident| incident.alarm.edges.iter().any(|edge| wanted.wants(edge)));
+    ok(&incidents)
+}
+
+/// Parses the filters and the time window of a traffic request. `window` is the default length of the time window, in seconds.
+pub(super) fn query(call: &Call, window: u64) -> Result<Query, Error> {
+    let text = |name: &str| Some(call.query.first(name).to_owned()).filter(|text| !text.is_empty());
+    let window = text("window").map_or(Some(window), |text| seconds(&text));
+    let window = window.filter(|seconds| (1..=Query::MAX_WINDOW).contains(seconds));
+    Ok(Query {
+        mesh: text("mesh"),
+        zone: text("zone"),
+        service: text("service"),
+        from: text("from"),
+        to: text("to").map(|text| callee(text).into()),
+        window: window.ok_or_else(|| Error::invalid_field(TITLE, "window", "must be a time from 1s to 7d, such as 5m"))?,
+        ..Query::default()
+    })
+}
+
+/// Parses the `to` filter, which is a service's KRI or only its name.
+fn callee(text: String) -> Callee {
+    match text.parse::<Kri>().ok().and_then(|kri| Some((kri.kind()?, kri))) {
+        Some((kind, kri)) => Callee {
+            kind: kind.name().to_owned(),
+            zone: kri.zone,
+            namespace: kri.namespace,
+            name: kri.name,
+            port: kri.section,
+        },
+        None => Callee {
+            name: text,
+            ..Callee::default()
+        },
+    }
+}
+
+fn sort(text: &str) -> Result<Sort, Error> {
+    if text.is_empty() {
+        return Ok(Sort::default());
+    }
+    let text: value::StrDeserializer<'_, value::Error> = text.into_deserializer();
+    Sort::deserialize(text).map_err(|_| Error::invalid_field(TITLE, "sort", "must be worst, calls or slowest"))
+}

@@ -1,0 +1,148 @@
+//! Explains whether a call from a proxy to a service works, or at which step it fails ([`ursa_diagnosis::why`]).
+
+use std::time::Duration;
+
+use futures::future::{OptionFuture, join, join3};
+use ursa_diagnosis::{
+    call_results,
+    why::{
+        self, CallEndpoints, CallQuery, Explanation, Finding, ZoneReports,
+        counters::{Reading, refusals},
+    },
+};
+use ursa_model::{
+    Kind, Resource, Timestamp,
+    kind::access_role::{Access, Action},
+    on_demand::Loaded,
+};
+use ursa_questions::question::{HeldAction, Question};
+use ursa_traffic::{Counts, Query};
+
+use super::evidence::{ask_traffic, gather, growth, judge, statistics};
+use crate::base::{Answer, Error, ok};
+use crate::reading::in_effect::{self, Changes};
+use crate::routes;
+use crate::routing::{Call, Route};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { [tag: "Inspect"]
+        /// Whether a call works, and if not, at which step it fails and what to do
+        GET "/meshes/{mesh}/_why/{caller}/{service}" => get, Reader, condition: "Envoy's counters need the access VIEW_STATS.",
+            query: [flag("statistics", "`false`: omit the calls of the last minute, and Envoy's counters")];
+    }
+}
+
+async fn get(call: Call) -> Answer<why::Answer> {
+    let mut explanation = explain(&call, ZoneReports::default()).await?;
+    let Some(first) = explanation.ends.as_ref().filter(|_| call.query.first("statistics") != "false") else {
+        return ok(&with_zone_copies(&call, explanation).await?.answer());
+    };
+    let mesh = first.edge.mesh.clone();
+    let minute = Query {
+        mesh: Some(mesh.clone()),
+        from: Some(first.edge.from.workload.clone()),
+        ..Query::default()
+    };
+    let latest = Query {
+        window: call_results::LATEST,
+        ..minute.clone()
+    };
+    let all_changes = Changes::UpTo(call.catalog.durable.at_global());
+    let (evidence, latest, proxies) = join3(
+        gather(&call, Some(&mesh), Some(minute)),
+        ask_traffic(&call, latest),
+        Box::pin(in_effect::until_run(&call, all_changes, Duration::ZERO)),
+    )
+    .await;
+    // The request for the newest calls fails only at a control plane without proxies, which has no calls.
+    let (evidence, (latest, _)) = (evidence?, latest.unwrap_or_default());
+    let reports = ZoneReports::of(&evidence, &proxies.zones);
+    if reports != ZoneReports::default() {
+        explanation = explain(&call, reports).await?;
+    }
+    if let Some(ends) = explanation.ends.clone() {
+        if let Some(loaded) = loaded(&call, &ends.caller).await {
+            why::add_loading(&mut explanation.steps, &ends, &loaded);
+        }
+        let minute = call_results::counted(&ends, &evidence.calls);
+        if minute.failed() + minute.refused() > 0 {
+            explanation.steps.extend(counted(&call, &ends, &minute).await);
+        }
+        let findings = judge(move || call_results::findings(&ends, &evidence, &latest));
+        explanation.steps.extend(findings.await?);
+    }
+    ok(&with_zone_copies(&call, explanation).await?.answer())
+}
+
+/// Adds to the explanation of a call whether the zones on its path have the resources of the global control plane.
+async fn with_zone_copies(call: &Call, mut explanation: Explanation) -> Result<Explanation, Error> {
+    let zones = explanation.ends.as_ref().map(|ends| why::zones_on_path(&call.catalog, ends));
+    // After a restore, the caller or the service may be unknown only because the backup lacks it. Then any zone may hold it.
+    let is_restored = call.catalog.durable.origin().is_some();
+    if !call.api().site.is_global() || zones.as_ref().map_or(!is_restored, Vec::is_empty) {
+        return Ok(explanation);
+    }
+    let (zones, action) = (zones.unwrap_or_default(), HeldAction::List);
+    let held = call.survey(Question::Held { zones, action }).await;
+    let (catalog, mesh) = (call.catalog.clone(), call.mesh()?.to_owned());
+    let added = judge(move || {
+        why::add_zone_copies(&mut explanation.steps, &catalog, &mesh, &held, Timestamp::now());
+        explanation
+    });
+    added.await
+}
+
+async fn explain(call: &Call, reports: ZoneReports) -> Result<Explanation, Error> {
+    let (catalog, here) = (call.catalog.clone(), call.api().site.zone_name().map(str::to_owned));
+    let [mesh, caller, service] = [call.mesh()?, call.param("caller"), call.param("service")].map(str::to_owned);
+    let explanation = judge(move || {
+        why::explain(&CallQuery {
+            catalog: &catalog,
+            mesh: &mesh,
+            here: here.as_deref(),
+            caller: &caller,
+            service: &service,
+            reports: &reports,
+            now: Timestamp::now(),
+        })
+    });
+    explanation.await
+}
+
+/// Asks the proxy's zone which services the proxy has loaded on demand. Returns `None` if the proxy has all services, or if the zone does
+/// not provide this information.
+async fn loaded(call: &Call, proxy: &Resource) -> Option<Loaded> {
+    proxy.spec.value().pointer("/networking/transparentProxying")?;
+    let answer = call.api().backend.respondent()?.ask(proxy, Question::Destinations).await.ok()?;
+    serde_json::from_slice(&answer).ok().filter(|loaded: &Loaded| loaded.on_demand)
+}
+
+async fn counted(call: &Call, ends: &CallEndpoints, minute: &Counts) -> Vec<Finding> {
+    let of_caller = async {
+        may_see_statistics(call, &ends.caller)?;
+        statistics(&*call.api().backend, &ends.caller).await
+    };
+    let of_called = OptionFuture::from(ends.called.as_ref().map(async |called| {
+        may_see_statistics(call, &called.proxy)?;
+        growth(&*call.api().backend, called, Reading::has_refusals).await
+    }));
+    let (caller, called) = join(of_caller, of_called).await;
+    refusals(ends, minute, &caller, called.as_ref())
+}
+
+fn may_see_statistics(call: &Call, proxy: &Resource) -> Result<(), String> {
+    let allows = |access| {
+        call.roles().allow(&Action::Resource {
+            access,
+            kind: Kind::Dataplane,
+            mesh: proxy.mesh(),
+            name: proxy.name(),
+            specs: &[],
+        })
+    };
+    let is_admin = call.is_admin();
+    if !is_admin && !allows(Access::ViewStats) && !allows(Access::ViewConfigDump) {
+        return Err("you may not see its statistics (access VIEW_STATS)".to_owned());
+    }
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! Shows the differences between two revisions, and what each revision changed.
+
+use ursa_api::{
+    history::{ChangeSummary, ChangeWithValues, Entry, Range},
+    lists::{Log, Page},
+};
+use ursa_model::ResourceKey;
+use ursa_state::{Change, KeyFilter, LogEntry, Operation};
+
+use super::past::{self, Selection};
+use crate::base::{Answer, Envelope, Error, ok, parameters};
+use crate::routes;
+use crate::routing::{Call, Route};
+
+pub(super) fn routes() -> Vec<Route> {
+    let from = parameters::text("from", "After this revision or time");
+    let to = parameters::text("to", "Up to this revision or time");
+    routes! { [tag: "Changes", condition: "Only administrators see changes of secrets, and who made a change."]
+        /// What differs between two revisions
+        GET "/_changes" => changes, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE, OFFSET];
+        /// Who changed what
+        GET "/_history" => log, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE];
+    }
+}
+
+/// Converts a change for a response. The resource's old and new content is included only if `has_values` is set. Clear it for a caller who
+/// may see that the resource changed, but may not read the resource.
+pub(crate) fn valued(change: &Change, has_values: bool) -> ChangeWithValues<Envelope<'_>> {
+    let operation = match (&change.before, &change.after) {
+        (None, _) => Operation::Create,
+        (_, None) => Operation::Delete,
+        _ => Operation::Update,
+    };
+    ChangeWithValues {
+        named: ChangeSummary::of(&change.key, operation),
+        before: change.before.as_deref().filter(|_| has_values).map(Envelope),
+        after: change.after.as_deref().filter(|_| has_values).map(Envelope),
+    }
+}
+
+fn selection(call: &Call) -> Result<Selection, Error> {
+    past::require_history(call, call.query.first("history"))?;
+    Selection::of(call, call.query.first("type"), call.query.first("mesh"), call.query.first("name"))
+}
+
+async fn changes(call: Call) -> Answer<Range<Page<ChangeWithValues<Envelope<'static>>>>> {
+    let size = call.query.size()?;
+    let wanted = selection(&call)?;
+    let from = past::parameter(&call, "from")?
+        .ok_or_else(|| Error::invalid_field("Could not read the history", "from", "must be given: a revision, or a time"))?;
+    let to = past::parameter(&call, "to")?;
+    let (from, to, found) = past::read_blocking(&call, move |view| {
+        let from = from.resolve(view, "from")?;
+        let to = to.map_or(Ok(view.revision()), |to| to.resolve(view, "to"))?;
+        in_order(from, to)?;
+        let has = |key: &ResourceKey| wanted.has(key);
+        let one = wanted.key();
+        let all = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);
+        let past = view.past();
+        past.diff(to, to, all).map_err(|error| past::failed("to", error))?;
+        Ok((from, to, past.diff(from, to, all).map_err(|error| past::failed("from", error))?))
+    })
+    .await?;
+    let page = call.page(size, found)?;
+    let rest = page.borrowed(|change| valued(change, true));
+    ok(&range(&call, from, to, rest))
+}
+
+async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
+    let size = call.query.size()?;
+    let wanted = selection(&call)?;
+    let (from, to) = (past::parameter(&call, "from")?, past::parameter(&call, "to")?);
+    let (from, to, mut found) = past::read_blocking(&call, move |view| {
+        let past = view.past();
+        let from = from.map_or(Ok(past.oldest()), |from| from.resolve(view, "from"))?;
+        let to = to.map_or(Ok(view.revision()), |to| to.resolve(view, "to"))?;
+        in_order(from, to)?;
+        let has = |key: &ResourceKey| wanted.has(key);
+        let one = wanted.key();
+        let all = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);
+        past.diff(to, to, all).map_err(|error| past::failed("to", error))?;
+        let found = past.log(from, to, all, !wanted.is_everything(), size + 1);
+        Ok((from, to, found.map_err(|error| past::failed("from", error))?))
+    })
+    .await?;
+    let more = found.len() > size;
+    found.truncate(size);
+    let is_admin = call.is_admin();
+    let last = found.last().map(|entry| entry.revision).filter(|_| more);
+    let rest = Log {
+        items: found.iter().map(|entry| shown(entry, is_admin)).collect(),
+        next: last.map(|last| call.link_with(&[("to", &last.saturating_sub(1).to_string())])),
+    };
+    ok(&range(&call, from, to, rest))
+}
+
+fn shown(entry: &LogEntry, is_admin: bool) -> Entry {
+    Entry {
+        revision: entry.revision,
+        time: entry.at.rfc3339(),
+        actor: if is_admin { entry.actor.to_string() } else { String::new() },
+        changes: entry
+            .changes
+            .iter()
+            .map(|(key, operation)| ChangeSummary::of(key, *operation))
+            .collect(),
+    }
+}
+
+fn range<T>(call: &Call, from: u64, to: u64, rest: T) -> Range<T> {
+    let view = &call.catalog.durable;
+    Range {
+        history: view.history_id().to_string(),
+        oldest: view.past().oldest(),
+        from,
+        to,
+        rest,
+    }
+}
+
+fn in_order(from: u64, to: u64) -> Result<(), Error> {
+    if from <= to {
+        return Ok(());
+    }
+    let reason = format!("must not be newer than to, which is revision {to}");
+    Err(Error::invalid_field("Could not read the history", "from", reason))
+}

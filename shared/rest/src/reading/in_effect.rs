@@ -1,0 +1,170 @@
+//! Asks the zones which of their proxies run a revision, and waits until all do.
+//!
+//! A zone that cannot answer is listed as unknown, and is not waited for. It never counts as running the revision.
+
+use std::time::Duration;
+
+use axum::body::Bytes;
+use http::HeaderValue;
+use ursa_api::{applied::ZoneState, in_effect::InEffect};
+use ursa_model::{Kind, kind::zone::Zone};
+use ursa_questions::{
+    in_effect::{MAX_WAIT, ZoneProxies},
+    question::{NoAnswer, Question},
+};
+use ursa_runtime::{Backoff, lease::Deadline};
+use ursa_state::GlobalRevision;
+use ursa_traffic::picture::Missing;
+
+use super::stored::until_stored;
+use crate::routing::Call;
+
+/// The response header of a write that waited for proxies. It is `true` if all affected proxies run the change, and `false` if one does
+/// not. It is `unknown` if none is known to lag, but a zone cannot say.
+pub const IN_EFFECT_HEADER: &str = "ursa-in-effect";
+/// Shortest and longest pause before the zones are asked again. A zone waits for its proxies itself, unless too many requests wait there.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+
+/// The changes that a request asks about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Changes {
+    /// The change that one revision has made. Proxies that it does not affect do not count.
+    Of(GlobalRevision),
+    /// All changes up to a revision. Every connected proxy counts.
+    UpTo(GlobalRevision),
+}
+
+/// Waits up to `time` until every connected proxy runs the changes, or refuses them. Cancel-safe.
+pub(crate) async fn until_run(call: &Call, changes: Changes, time: Duration) -> InEffect {
+    let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
+    let (deadline, mut pause) = (Deadline::after(time), Backoff::new(PAUSE.0, PAUSE.1));
+    let mut earlier = InEffect::default();
+    loop {
+        // Ask a zone only after it has stored the revision. Before that, it would answer for an earlier one.
+        let stored = match call.api().site.is_global() {
+            true => until_stored(call, wanted, deadline.remaining()).await,
+            false => Vec::new(),
+        };
+        let mut answer = ask(call, changes, &stored, deadline.remaining()).await;
+        answer.keep_waiting(&earlier);
+        if !answer.is_pending() || deadline.has_passed() || !pause.wait(&call.ending.0).await {
+            return answer;
+        }
+        earlier = answer;
+    }
+}
+
+async fn ask(call: &Call, changes: Changes, stored: &[ZoneState], wait: Duration) -> InEffect {
+    let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
+    let question = Question::InEffect {
+        change: Some(wanted).filter(|_| changes == Changes::Of(wanted)),
+        wait_ms: u64::try_from(wait.min(MAX_WAIT).as_millis()).unwrap_or(0),
+    };
+    let answers = match call.api().backend.respondent() {
+        Some(zones) => zones.survey(question).await,
+        None => {
+            let zone = call.api().site.zone_name().unwrap_or_default().to_string();
+            vec![(zone, Err(NoAnswer::unanswered("this control plane does not serve proxies yet")))]
+        }
+    };
+    let zones = call.catalog.durable.list(Kind::Zone);
+    let disabled = zones.filter(|zone| zone.spec::<Zone>().is_ok_and(|zone| !zone.is_enabled()));
+    let disabled: Vec<&str> = disabled.map(|zone| zone.name()).collect();
+    combine(
+        wanted,
+        stored,
+        answers.into_iter().filter(|(zone, _)| !disabled.contains(&zone.as_str())),
+    )
+}
+
+/// Adds up the zones' answers. `stored` says which zones had the revision before they were asked.
+fn combine(wanted: GlobalRevision, stored: &[ZoneState], answers: impl IntoIterator<Item = (String, Result<Bytes, NoAnswer>)>) -> InEffect {
+    let mut all = InEffect {
+        history: wanted.history.to_string(),
+        revision: wanted.revision,
+        ..InEffect::default()
+    };
+    for (zone, answer) in answers {
+        let state = stored.iter().find(|state| state.name == zone);
+        let answer = answer.and_then(|bytes| serde_json::from_slice::<ZoneProxies>(&bytes).map_err(NoAnswer::unanswered));
+        // A zone that has only just connected can answer, although `stored` does not list it as online.
+        let lacks_revision = state.is_some_and(|state| state.is_pending() || (answer.is_ok() && !state.applied));
+        if lacks_revision || answer == Err(NoAnswer::Busy) {
+            all.waiting_for.push(zone.clone());
+        }
+        match answer {
+            Ok(proxies) => {
+                if !lacks_revision {
+                    all.affected += proxies.affected;
+                    all.running += proxies.affected.saturating_sub(proxies.lagging_count);
+                }
+                all.zones.push(proxies);
+            }
+            Err(NoAnswer::Busy) => {}
+            Err(NoAnswer::Unanswered(reason)) => all.unknown.push(Missing { zone, reason }),
+        }
+    }
+    all.in_effect = !all.is_late() && all.unknown.is_empty();
+    all
+}
+
+/// Returns the value of [`IN_EFFECT_HEADER`].
+pub(crate) fn header(answer: &InEffect) -> HeaderValue {
+    HeaderValue::from_static(match (answer.in_effect, answer.is_late()) {
+        (true, _) => "true",
+        (false, true) => "false",
+        (false, false) => "unknown",
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Combines the answer of zone `east`, whose two proxies run the change, with that of zone `west`.
+    fn beside(west: Result<usize, NoAnswer>, online: bool, applied: bool) -> (HeaderValue, String, bool) {
+        let zone = |name: &str, online, applied| ZoneState {
+            name: name.to_owned(),
+            online,
+            reports: true,
+            applied,
+            ..ZoneState::default()
+        };
+        let answer = |lagging: usize| {
+            let listed = vec![json!({"cause": "noAnswer"}); lagging];
+            Bytes::from(json!({"affected": 2, "lagging": listed, "laggingCount": lagging}).to_string())
+        };
+        let answers = [("east".to_owned(), Ok(answer(0))), ("west".to_owned(), west.map(answer))];
+        let all = combine(
+            GlobalRevision::default(),
+            &[zone("east", true, true), zone("west", online, applied)],
+            answers,
+        );
+        (header(&all), all.summary(), all.is_pending())
+    }
+
+    #[test]
+    fn only_a_zone_that_has_the_revision_and_answers_counts() {
+        let silent = || Err(NoAnswer::unanswered("it is of an earlier version, or offline"));
+        for (got, header, running, is_pending) in [
+            (beside(Ok(0), true, true), "true", "4 of 4", false),
+            (beside(Ok(1), true, true), "false", "3 of 4", true),
+            (beside(Ok(0), true, false), "false", "2 of 2", true),
+            (beside(Ok(0), false, false), "false", "2 of 2", true),
+            (beside(Err(NoAnswer::Busy), true, true), "false", "2 of 2", true),
+            (beside(silent(), true, true), "unknown", "2 of 2", false),
+            (beside(silent(), false, false), "unknown", "2 of 2", false),
+        ] {
+            assert_eq!(
+                got,
+                (
+                    HeaderValue::from_static(header),
+                    format!("In effect at {running} proxies"),
+                    is_pending
+                )
+            );
+        }
+    }
+}

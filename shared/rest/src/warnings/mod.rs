@@ -1,0 +1,292 @@
+//! Warnings for a PUT whose content is valid, but is probably a mistake or has no effect.
+//!
+//! Examples are secret names that resemble signing keys, unused Dataplane fields, inbounds and outbounds without a listener, and routes without a reachable
+//! backend. Kuma's `Deprecations` warnings are included too; among Ursa's kinds, only MeshService has any. The warnings that `ursactl check` shows too
+//! come from [`hazards`].
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use ursa_backend::validation::token_family;
+use ursa_diagnosis::{
+    Finding,
+    hazards::{self, Survey},
+};
+use ursa_model::{
+    Kind, Resource, ResourceKey,
+    kind::{
+        common::{TargetRef, selected},
+        dataplane::Dataplane,
+        mesh::{OUTBOUND, is_closed},
+        mesh_service::MeshService,
+        zone_insight::ZoneInsight,
+    },
+    labels::{EFFECT, K8S_NAMESPACE},
+    read::ParsedSpec,
+    request_rules::{self, Fallback},
+    sni::sni,
+    validate::Violation,
+};
+use ursa_pki::token::{Family, stored::Purpose};
+use ursa_policy::select::{Role, is_shadow};
+use ursa_state::{Catalog, Op};
+
+use crate::base::MAX_VIOLATIONS;
+
+mod backends;
+pub(crate) mod gateway_certificates;
+
+/// Warnings about a resource as it will be stored in the catalog.
+pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+    let mesh = if resource.kind() == Kind::Mesh {
+        resource.name()
+    } else {
+        resource.mesh()
+    };
+    surveyed(resource, catalog, &Survey::new(catalog, mesh))
+}
+
+/// Warnings about the combined effect of the operations of one write.
+pub(crate) fn of_changes(ops: &[Op], catalog: &Catalog) -> Vec<String> {
+    hazards::of_changes(ops, catalog).iter().map(text).collect()
+}
+
+fn text(finding: &Finding) -> String {
+    format!("{}. {}", finding.message, finding.advice)
+}
+
+fn surveyed(resource: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<String> {
+    let mut found = match resource.kind() {
+        Kind::MeshService => about_service(resource),
+        Kind::Secret | Kind::GlobalSecret => about_secret(resource).into_iter().collect(),
+        Kind::Dataplane => about_dataplane(resource),
+        Kind::MeshHTTPRoute => backends::about(resource, catalog),
+        Kind::Mesh => about_mesh(resource, catalog).into_iter().collect(),
+        Kind::MeshLoadBalancingStrategy => about_excluded_zones(resource, catalog),
+        Kind::MeshGateway => gateway_certificates::warnings(resource, catalog),
+        _ => Vec::new(),
+    };
+    found.extend(hazards::of(resource, survey).iter().map(text));
+    found.extend(about_destinations(resource, catalog));
+    found.extend(about_older_zones(resource, catalog));
+    found.extend(about_effect(resource));
+    found
+}
+
+/// Warns if a policy was probably meant as a shadow policy, but applies.
+fn about_effect(resource: &Resource) -> Option<String> {
+    resource.kind().descriptor().policy?;
+    let value = resource.label(EFFECT).filter(|value| !value.is_empty() && !is_shadow(resource))?;
+    Some(format!(
+        "the policy applies: only the value shadow of the label {EFFECT} switches it off, not {value:?}"
+    ))
+}
+
+/// Warns about each zone that a failover rule excludes, and that does not exist. Only the global control plane knows all zones.
+fn about_excluded_zones(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+    if catalog.role != ursa_state::Role::Global {
+        return Vec::new();
+    }
+    fn items<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+        value.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
+    }
+    let spec = resource.spec.value();
+    let rules = items(&spec, "/to").flat_map(|item| items(item, "/default/localityAwareness/crossZone/failover"));
+    let excluding = rules.filter(|rule| rule["to"]["type"] == "AnyExcept");
+    let excluded: BTreeSet<&str> = excluding
+        .flat_map(|rule| items(rule, "/to/zones"))
+        .filter_map(Value::as_str)
+        .collect();
+    let exists = |zone: &str| ResourceKey::new(Kind::Zone, "", zone).is_ok_and(|key| catalog.get(&key).is_some());
+    let warning = |zone| format!("AnyExcept excludes the zone {zone:?}, which does not exist: `ursactl zones` lists the zones");
+    excluded
+        .into_iter()
+        .filter(|zone| !exists(zone))
+        .take(MAX_VIOLATIONS)
+        .map(warning)
+        .collect()
+}
+
+/// Warns if a policy authorizes individual HTTP requests while some zones run Kuma or an older Ursa. Those zones lack this feature, so they
+/// get a stricter form of the policy.
+fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
+    let effect = match resource.kind() {
+        _ if resource.zone().is_some() => return None,
+        Kind::MeshTrafficPermission => {
+            "an entry that allows some requests allows none, one that denies some denies all, and externalAuth denies everybody. \
+             Gateways and proxies without an identity stay unprotected"
+        }
+        Kind::MeshHTTPRoute => "a rule with ExternalAuth answers 500",
+        _ => return None,
+    };
+    if request_rules::fallback(resource.kind(), &resource.spec.value()) == Fallback::Unchanged {
+        return None;
+    }
+    let zones = older_zones(catalog)?;
+    Some(format!(
+        "these zones cannot decide about single requests until they are upgraded: {zones}. There, {effect}"
+    ))
+}
+
+/// Warns if the label `ursa.io/outbound` restricts the outbound calls of a Mesh, while some zones run Kuma or an older Ursa. Those zones
+/// ignore the label.
+fn about_mesh(mesh: &Resource, catalog: &Catalog) -> Option<String> {
+    let zones = is_closed(&mesh.labels).then(|| older_zones(catalog))??;
+    Some(format!(
+        "these zones ignore the label {OUTBOUND}, and keep their own defaults: {zones}"
+    ))
+}
+
+/// Lists the zones that run Kuma or an older Ursa. Such zones support neither the authorization of individual requests nor the Mesh label
+/// `ursa.io/outbound`. `None` if there are no such zones.
+fn older_zones(catalog: &Catalog) -> Option<String> {
+    let is_older = |insight: &ZoneInsight| !insight.subscriptions.is_empty() && !insight.ursa_request_rules;
+    let insights = catalog.list_in(Kind::ZoneInsight, "");
+    let older = insights
+        .iter()
+        .filter(|zone| zone.spec::<ZoneInsight>().is_ok_and(|insight| is_older(&insight)));
+    let zones: Vec<&str> = older.map(|zone| zone.name()).collect();
+    (!zones.is_empty()).then(|| zones.join(", "))
+}
+
+/// Warns about each entry in a policy's `to` list whose destination does not exist. Such an entry has no effect.
+fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+    if !resource.kind().descriptor().policy.is_some_and(|policy| policy.to) {
+        return Vec::new();
+    }
+    let items = resource.spec.get("to").and_then(Value::as_array).into_iter().flatten();
+    // A producer policy targets only resources of its own namespace.
+    let home = resource.label(K8S_NAMESPACE).filter(|_| Role::of(resource) == Role::Producer);
+    let about = |(i, item): (usize, &Value)| {
+        let target = TargetRef::deserialize(item.get("targetRef")?).ok()?;
+        let (kind, mut wanted) = (target.kind.kind()?, target.labels.filter(|labels| !labels.is_empty())?);
+        wanted.extend(home.map(|home| (K8S_NAMESPACE.to_owned(), home.to_owned())));
+        let exists = catalog
+            .list_in(kind, resource.mesh())
+            .iter()
+            .any(|there| there.matches_labels(&wanted));
+        let service = selected(kind.name(), &wanted);
+        (!exists).then(|| format!("spec.to[{i}].targetRef leads nowhere: there is no {service}; this has no effect until there is one"))
+    };
+    items.enumerate().take(MAX_VIOLATIONS).filter_map(about).collect()
+}
+
+/// Computes the warnings of stored resources. Use one value for all resources of one catalog, so that each Dataplane is read only once.
+#[derive(Default)]
+pub struct StoredWarnings {
+    by_mesh: BTreeMap<String, Survey>,
+}
+
+impl StoredWarnings {
+    /// Returns the warnings that a stored policy, HostnameGenerator or MeshIdentity would get if it were written again now. Other kinds get
+    /// none. Pass the same `catalog` in every call.
+    pub fn of(&mut self, stored: &Resource, catalog: &Catalog) -> Vec<String> {
+        let survey = self.by_mesh.entry(stored.mesh().to_owned());
+        of_stored(stored, catalog, survey.or_insert_with(|| Survey::new(catalog, stored.mesh())))
+    }
+}
+
+/// Whether a stored resource of this kind shows its warnings in its status.
+pub(crate) fn are_shown_for(kind: Kind) -> bool {
+    kind.descriptor().policy.is_some() || matches!(kind, Kind::HostnameGenerator | Kind::MeshIdentity)
+}
+
+fn of_stored(stored: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<String> {
+    let kind = stored.kind();
+    if !are_shown_for(kind) {
+        return Vec::new();
+    }
+    // Ignore a validation error. A resource that was synced from another control plane may violate the rules for user writes and still
+    // work.
+    let written = kind.written(&stored.spec).ok();
+    let of_spec = written.into_iter().flat_map(|ParsedSpec { warnings, harmful, .. }| {
+        let harmful = harmful
+            .0
+            .into_iter()
+            .map(|Violation { field, reason }| format!("{field}: {reason}"));
+        harmful.chain(warnings)
+    });
+    of_spec
+        .map(|warning| format!("spec.{warning}"))
+        .chain(surveyed(stored, catalog, survey))
+        .collect()
+}
+
+/// Adds the [`StoredWarnings`] to the resource as a status condition. So every read shows the warnings, until their cause is fixed.
+pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) -> Cow<'a, Resource> {
+    let found = StoredWarnings::default().of(&shown, catalog);
+    if found.is_empty() {
+        return shown;
+    }
+    let condition = json!({"type": "Effective", "status": "False", "reason": "Warnings", "message": found.join("\n")});
+    let mut shown = shown.into_owned();
+    let status = shown.status.get_or_insert_with(|| json!({})).as_object_mut();
+    if let Some(Value::Array(conditions)) = status.map(|status| status.entry("conditions").or_insert_with(|| json!([]))) {
+        conditions.push(condition);
+    }
+    Cow::Owned(shown)
+}
+
+/// Warns if a secret's name resembles that of a signing key, but the secret is not used as one.
+fn about_secret(resource: &Resource) -> Option<String> {
+    let (kind, mesh, name) = (resource.kind(), resource.mesh(), resource.name());
+    let key = match kind {
+        Kind::Secret => Family::dataplane(mesh).key_name(1),
+        _ => Family::of_global(name).map_or_else(String::new, |f| f.key_name(1)),
+    };
+    let looks = match kind {
+        Kind::Secret => name.starts_with("dataplane-token-signing-key-"),
+        _ => !key.is_empty(),
+    };
+    let used = token_family(kind, mesh, name).and_then(|f| f.purpose(name).map(|p| p != Purpose::Misnamed));
+    (looks && used != Some(true)).then(|| format!("{kind} {name:?} signs no tokens: a signing key needs a name such as {key:?}"))
+}
+
+fn about_dataplane(resource: &Resource) -> Vec<String> {
+    let Ok(dataplane) = resource.spec::<Dataplane>() else {
+        return Vec::new();
+    };
+    let networking = &dataplane.networking;
+    let probed = networking.inbound.iter().any(|inbound| inbound.service_probe.is_some());
+    let unused = [
+        (
+            networking
+                .transparent_proxying
+                .as_ref()
+                .is_some_and(|proxying| !proxying.direct_access_services.is_empty()),
+            "networking.transparentProxying.directAccessServices is stored and has no effect: services are called by name",
+        ),
+        (
+            probed,
+            "networking.inbound[].serviceProbe is stored and has no effect: the sidecar watches the application without it",
+        ),
+    ];
+    let unused = unused.into_iter().filter(|(is_set, _)| *is_set).map(|(_, text)| text.to_owned());
+    unused.chain(dataplane.without_listener()).collect()
+}
+
+fn about_service(resource: &Resource) -> Vec<String> {
+    let Ok(service) = resource.spec::<MeshService>() else {
+        return Vec::new();
+    };
+    let name = resource.display_name();
+    let mut found = Vec::new();
+    if service.selector.dataplane_ref.is_none() && service.selector.dataplane_labels.is_none() {
+        found.push(format!(
+            "MeshService '{name}' selects no data plane proxies: set spec.selector.dataplaneLabels or spec.selector.dataplaneRef"
+        ));
+    }
+    for port in &service.ports {
+        if sni(resource, &port.section()).is_none() {
+            found.push(format!(
+                "port {} of MeshService '{name}' cannot be reached from other zones: its SNI would be invalid",
+                port.section()
+            ));
+        }
+    }
+    found
+}

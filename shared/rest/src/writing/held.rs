@@ -1,0 +1,291 @@
+//! The resources that zones hold although the global control plane lacks them, as after a restore. In a zone they are pending deletions.
+//!
+//! A restore treats the zone's answer as untrusted input: it passes the validation of every write, and it never replaces a stored resource.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources, Restored};
+use ursa_model::{
+    Kind, ResourceKey, Timestamp,
+    drain::{DRAINED, Shift},
+    duration::GoDuration,
+    kind::Encoding,
+    labels,
+};
+use ursa_questions::{
+    question::{HeldAction, Question},
+    survey::Survey,
+};
+use ursa_rollout::drain::{Drain, Goal, Phase, Record};
+use ursa_state::{Applied, Catalog};
+
+use super::changesets;
+use super::write::{Write, WriteId, commit_with};
+use crate::base::{Answer, Error, ok};
+use crate::routing::{Call, Route};
+use crate::{reading::wait, routes};
+
+const TITLE: &str = "Could not restore the resources";
+const ACCESS: &str = "pending deletions";
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { [tag: "Changes", global_only: true]
+        /// The resources that zones hold although this control plane lacks them
+        GET "/zones/_held" => list, Reader, query: [ZONE], condition: "Only administrators see the names of secrets.";
+        /// Delete the resources that zones hold
+        POST "/zones/_held/_confirm" => confirm, Admin(ACCESS), query: [ZONE, TYPE];
+        /// Let zones keep the resources that they hold
+        POST "/zones/_held/_keep" => keep, Admin(ACCESS), query: [ZONE];
+        /// Store the resources that one zone holds
+        POST "/zones/_held/_restore" => restore, Admin(ACCESS), query: [ZONE, DRY_RUN, WAIT, WAIT_FOR_PROXIES, FORCE];
+    }
+}
+
+/// Asks these zones about the resources that they hold. An empty list asks all zones.
+async fn ask(call: &Call, zones: Vec<String>, action: HeldAction) -> Survey<HeldResources> {
+    call.survey(Question::Held { zones, action }).await
+}
+
+/// Returns the zone in the parameter `zone`, or no zone if the parameter is absent.
+fn selected(call: &Call) -> Result<Vec<String>, Error> {
+    let exists = |zone| ResourceKey::new(Kind::Zone, "", zone).is_ok_and(|key| call.catalog.get(&key).is_some());
+    match call.query.first("zone") {
+        "" if call.query.names().any(|name| name == "zone") => Err(Error::bad_request("the parameter zone is empty")),
+        "" => Ok(Vec::new()),
+        zone if exists(zone) => Ok(vec![zone.to_owned()]),
+        zone => Err(Error::bad_request(format_args!("there is no zone {zone:?}"))),
+    }
+}
+
+/// Sends the action to the selected zones, and answers with their lists.
+async fn act(call: &Call, action: HeldAction) -> Answer<Survey<HeldResources>> {
+    let mut survey = ask(call, selected(call)?, action).await;
+    let is_admin = call.is_admin();
+    for item in survey.zones.iter_mut().flat_map(|zone| &mut zone.items) {
+        item.content = None;
+        if item.is_secret() && !is_admin {
+            item.name.clear();
+        }
+    }
+    ok(&survey)
+}
+
+async fn list(call: Call) -> Answer<Survey<HeldResources>> {
+    act(&call, HeldAction::List).await
+}
+
+async fn decide(call: &Call, action: HeldAction, event: &str) -> Answer<Survey<HeldResources>> {
+    require_writes(call)?;
+    let answer = act(call, action).await?;
+    let (zone, kind) = (call.query.first("zone"), call.query.first("type"));
+    tracing::info!(target: "audit", event, user = %call.caller.user.name, peer_name = "global", zone, kind);
+    Ok(answer)
+}
+
+fn require_writes(call: &Call) -> Result<(), Error> {
+    match call.api().read_only {
+        true => Err(Error::read_only("this control plane takes no writes by its API")),
+        false => Ok(()),
+    }
+}
+
+async fn confirm(call: Call) -> Answer<Survey<HeldResources>> {
+    let kind = match call.query.first("type") {
+        "" => None,
+        text => Some(
+            text.parse()
+                .map_err(|_| Error::bad_request(format_args!("there is no type {text:?}")))?,
+        ),
+    };
+    decide(&call, HeldAction::Confirm(kind), "held_removals_confirmed").await
+}
+
+async fn keep(call: Call) -> Answer<Survey<HeldResources>> {
+    decide(&call, HeldAction::Keep, "held_removals_kept").await
+}
+
+/// Returns the record that continues a drain at the step that zones still follow. A drain in part is paused, because its gates have lost
+/// their baseline.
+fn adopted(shift: Shift) -> Record {
+    let (percent, now) = (shift.percent.min(DRAINED), Timestamp::now().rfc3339());
+    let (goal, phase, state) = match percent {
+        0 => (Goal::Undrain, Phase::Undrained, "undrained".to_owned()),
+        DRAINED => (Goal::Drain, Phase::Drained, "drained".to_owned()),
+        _ => (
+            Goal::Drain,
+            Phase::Paused,
+            format!("paused while {percent} % of its calls go to other zones"),
+        ),
+    };
+    Record {
+        shift: Shift { percent, ..shift },
+        goal,
+        phase,
+        message: format!("{state}: zones had held a drain that this control plane lacked"),
+        started: now.clone(),
+        step_started: now,
+        from: percent,
+        bake: GoDuration(Duration::from_secs(60)),
+        extra_latency: GoDuration(Duration::from_millis(200)),
+        ..Record::default()
+    }
+}
+
+/// A drain that zones may follow although the global control plane has none for that zone.
+pub(super) struct LostDrain {
+    /// The step that all answering zones follow. So one zone cannot make the others move their calls.
+    pub(super) record: Record,
+    /// The zones that are known to move calls because of the drain.
+    pub(super) followers: Vec<String>,
+}
+
+/// Asks the zones whether they hold a drain of `zone` that is not stored here. After a restore, a zone that gives no answer may hold one.
+pub(super) async fn lost_drain(call: &Call, zone: &str) -> Option<LostDrain> {
+    if Drain::get(&call.catalog.durable, zone).is_some() {
+        return None;
+    }
+    let survey = ask(call, Vec::new(), HeldAction::List).await;
+    let shift = |held: &HeldResources| {
+        let mut drains = held.items.iter().filter_map(|item| item.drain.as_ref());
+        drains.find(|drain| drain.zone == zone).map(|drain| drain.shift.clone())
+    };
+    let may_be_held = !survey.missing.is_empty() && call.catalog.durable.origin().is_some();
+    if !may_be_held && survey.zones.iter().all(|held| shift(held).is_none()) {
+        return None;
+    }
+    let shifts = survey.zones.iter().map(|held| shift(held).unwrap_or_default());
+    let followers = survey
+        .zones
+        .iter()
+        .filter(|held| shift(held).is_some_and(|shift| shift.percent > 0));
+    Some(LostDrain {
+        record: adopted(shifts.min_by_key(|shift| shift.percent).unwrap_or_default()),
+        followers: followers.map(|held| held.zone.clone()).collect(),
+    })
+}
+
+/// Returns the document that stores a held resource, or the reason why the resource is left out.
+fn document(item: &HeldResource, catalog: &Catalog) -> Result<Value, &'static str> {
+    let kind = item.kind.parse::<Kind>().map_err(|_| "this version does not know its type")?;
+    let descriptor = kind.descriptor();
+    let key = ResourceKey::new(kind, &item.mesh, &item.name).map_err(|_| "its name is invalid")?;
+    let (mut given, spec) = item.content.clone().ok_or("the zone has not sent it: repeat the command")?;
+    if item.rollout.is_some() {
+        return Err("the rollout had not ended, so it was never stored. Start the rollout again, or confirm the deletion");
+    } else if !item.zone.is_empty() {
+        return Err("it returns when its own zone connects");
+    } else if given.contains_key(labels::MANAGED_BY) || descriptor.read_only || descriptor.internal {
+        return Err("a control plane generates it");
+    } else if kind == Kind::GlobalSecret || !descriptor.flags.global_to_zones() {
+        return Err("resources of this type are not taken from a zone");
+    } else if catalog.get(&key).is_some() {
+        return Err("the global control plane has a resource of this name");
+    }
+    given.retain(|label, _| ![labels::ORIGIN, labels::DISPLAY_NAME, labels::MESH].contains(&label.as_str()));
+    let mut fields = match (descriptor.encoding, spec) {
+        (Encoding::Proto(_), Value::Object(fields)) => fields,
+        (_, spec) => [("spec".to_owned(), spec)].into_iter().collect(),
+    };
+    let identity = [
+        ("type", json!(kind)),
+        ("mesh", json!(item.mesh)),
+        ("name", json!(item.name)),
+        ("labels", json!(given)),
+    ];
+    fields.extend(identity.map(|(field, value)| (field.to_owned(), value)));
+    Ok(Value::Object(fields))
+}
+
+async fn restore(call: Call) -> Answer<Restored> {
+    let (zones, dry_run, wait) = (selected(&call)?, call.query.flag("dryRun")?, wait::asked(&call)?);
+    if zones.is_empty() {
+        return Err(Error::bad_request(
+            "the parameter zone must name the zone whose resources are stored",
+        ));
+    }
+    let mut survey = ask(&call, zones, HeldAction::Export).await;
+    let Some(held) = survey.zones.pop() else {
+        let why = survey.missing.pop().map(|missing| missing.reason).unwrap_or_default();
+        return Err(Error::conflict(format_args!("the zone's resources are not known: {why}")));
+    };
+    let (mut result, mut documents, mut ops) = (Restored::default(), Vec::new(), Vec::new());
+    let view = &call.catalog.durable;
+    for item in &held.items {
+        let planned = match &item.drain {
+            Some(HeldDrain { zone, .. }) if Drain::get(view, zone).is_some() => Err("the global control plane has another drain of it"),
+            Some(HeldDrain { zone, .. }) if !view.list(Kind::Zone).any(|one| one.name() == zone) => Err("that zone has not connected"),
+            Some(HeldDrain { zone, shift }) => adopted(shift.clone()).put(zone, view).map(|op| ops.push(op)).ok_or("it is invalid"),
+            None => document(item, &call.catalog).map(|document| documents.push(document)),
+        };
+        match planned {
+            Ok(()) => result.restored.push(item.title()),
+            Err(why) => result.left_out.push(format!("{}: {why}", item.title())),
+        }
+    }
+    if let more @ 1.. = held.count.saturating_sub(held.items.len()) {
+        result.left_out.push(format!(
+            "{more} more resources: the zone sends a limited number at once; repeat the command"
+        ));
+    }
+    if !documents.is_empty() {
+        let (planned, warnings) = changesets::Request::new(documents, Vec::new())?.plan(&call, "", TITLE).await?;
+        // A new Mesh brings default policies. Leave out those that the zone does not hold, because a user has deleted them.
+        let is_held = |key: &ResourceKey| {
+            let is_it = |item: &HeldResource| item.name == key.name() && item.mesh == key.mesh() && item.kind == key.kind().name();
+            key.kind().descriptor().policy.is_none() || held.items.iter().any(is_it)
+        };
+        ops.extend(planned.into_iter().filter(|op| is_held(op.key())));
+        result.warnings = warnings;
+    }
+    if dry_run || ops.is_empty() {
+        return ok(&result);
+    }
+    require_writes(&call)?;
+    let subject = format!("{} resources of zone {}", result.restored.len(), held.zone);
+    let write = Write::new(subject, ops, std::mem::take(&mut result.warnings), WriteId::of(&call, &[])?, wait);
+    let answer = |applied: &Applied, _: Option<&Catalog>, warnings| match &applied.rejected {
+        None => ok(&Restored {
+            warnings,
+            ..result.clone()
+        }),
+        Some((_, why)) => Err(Error::conflict(format_args!("nothing was stored; try again: {why}"))),
+    };
+    commit_with(&call, write, answer).await
+}
+
+#[cfg(test)]
+mod tests {
+    use ursa_state::{Expect, ObservedView, Op, Put, Role, View};
+
+    use super::*;
+
+    #[test]
+    fn a_zone_cannot_replace_a_resource_or_supply_a_key_of_the_global() {
+        let put = Put {
+            key: ResourceKey::new(Kind::MeshTimeout, "default", "stored").unwrap(),
+            labels: Default::default(),
+            spec: json!({}),
+            status: None,
+            owner: None,
+            expect: Expect::Any,
+        };
+        let catalog = Catalog {
+            role: Role::Global,
+            durable: View::default().preview(vec![Op::Put(put)]).unwrap().0,
+            observed: ObservedView::default(),
+        };
+        let of = |kind: &str, mesh: &str, name: &str, spec: Value| {
+            let item = json!({"type": kind, "mesh": mesh, "name": name, "content": [{"kuma.io/origin": "global", "team": "a"}, spec]});
+            document(&serde_json::from_value(item).unwrap(), &catalog)
+        };
+        let wanted = json!({"type": "MeshTimeout", "mesh": "default", "name": "new", "labels": {"team": "a"}, "spec": {}});
+        assert_eq!(of("MeshTimeout", "default", "new", json!({})), Ok(wanted));
+        of("MeshTimeout", "default", "stored", json!({})).unwrap_err();
+        for kind in ["GlobalSecret", "AccessRole", "AccessRoleBinding", "Config", "Zone", "Nonsense"] {
+            assert!(of(kind, "", "user-token-signing-key-2", json!({})).is_err(), "{kind}");
+        }
+        let disguised = of("Secret", "default", "a", json!({"type": "GlobalSecret", "name": "b"})).unwrap();
+        assert_eq!((&disguised["type"], &disguised["name"]), (&json!("Secret"), &json!("a")));
+    }
+}

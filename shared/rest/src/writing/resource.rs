@@ -1,0 +1,359 @@
+//! Writes one resource: PUT and DELETE, with checks in the order of Kuma's `pkg/api-server/resource_crud_endpoints.go`. Unlike in Kuma, the caller's permission
+//! to write is checked first, before the body is read.
+
+use http::{HeaderName, header};
+use ursa_api::writes::WriteResult;
+use ursa_backend::{
+    Site, defaults,
+    validation::{self, Findings},
+};
+use ursa_model::{
+    Kind, Origin, Resource, ResourceKey, Scope, Violations,
+    kind::mesh::{Mesh, complete_labels},
+    labels, ownership,
+};
+use ursa_state::{Catalog, Expect, Op, Put};
+
+use super::check;
+use super::rollout_guard::{is_in_rollout, keep};
+use super::rules::{self, Document};
+use super::write::{Decision, NO_VERSION, PlanWrite, Write, WriteId, decide_and_commit, now_ns};
+use crate::base::{Answer, Envelope, Error, RawAnswer, body, etag};
+use crate::reading::{
+    resource::key,
+    wait::{self, Wait},
+};
+use crate::routing::{Call, Content, Input, Route, collections};
+use crate::warnings::{self, gateway_certificates};
+use crate::{Api, routes};
+
+const DELETE: &str = "Could not delete a resource";
+
+pub(super) fn routes(api: &Api) -> Vec<Route> {
+    let of_kind = |(kind, list, is_alias): (Kind, String, bool)| {
+        let (item, one) = (format!("{list}/{{name}}"), kind.descriptor().singular_display);
+        if api.is_read_only(kind) {
+            return routes! { [lenient: true, hidden: true]
+                PUT item => (kind, read_only), Reader;
+                DELETE item => (kind, read_only), Reader;
+            };
+        }
+        routes! { [tag: kind.name(), lenient: true, hidden: is_alias, query: [WAIT, WAIT_FOR_PROXIES, FORCE]]
+            PUT item => (kind, put), WriteKind(kind), id: format!("put{kind}"), summary: format!("Create or replace a {one}"),
+                request: Content::Named(kind.to_string()), status: [200, 201];
+            DELETE item => (kind, delete), WriteKind(kind), id: format!("delete{kind}"), summary: format!("Delete a {one}");
+        }
+    };
+    collections().flat_map(of_kind).collect()
+}
+
+async fn read_only(kind: Kind, call: Call) -> RawAnswer {
+    Err(Error::read_only(why_read_only(call.api(), kind)))
+}
+
+/// Why a kind is read-only.
+pub(super) fn why_read_only(api: &Api, kind: Kind) -> &'static str {
+    if kind == Kind::Rollout {
+        "start a rollout with `ursactl apply --rollout` or POST /meshes/MESH/rollouts, and end it with `ursactl rollout abort`"
+    } else if kind == Kind::CaRotation {
+        "start a rotation with `ursactl ca rotate`, and end it with `ursactl ca abort`"
+    } else if kind.descriptor().read_only {
+        "control planes generate resources of this kind: they can only be read"
+    } else if api.site.is_global() {
+        "resources of this kind belong to the zones: they are made and changed at the zone control plane, and can only be read at the global control plane"
+    } else {
+        "resources of this kind belong to the global control plane: they are made and changed there, and can only be read at the zone control plane"
+    }
+}
+
+/// Creates or replaces a resource.
+async fn put(kind: Kind, mut call: Call, body: Input<Envelope<'static>>) -> Answer<WriteResult> {
+    let format = body::format(&call.headers)?;
+    let wait = wait::asked(&call)?;
+    if call.mesh().is_err() {
+        call.refresh().await?;
+        call.mesh()?;
+    }
+    let bytes = body.bytes(&call).await?;
+    let id = WriteId::of(&call, &bytes)?;
+    let value = body::parse(format, bytes).await.map_err(|why| Error::unparsable(kind, why))?;
+    let document = Document::read(kind, value)?;
+    let request = Request {
+        kind,
+        wait,
+        id,
+        received_ns: now_ns(),
+    };
+    decide_and_commit(&mut call, id, &Replacement { request, document }).await
+}
+
+/// The parts of a write request that stay the same if the write must be planned again on a newer store view.
+struct Request {
+    kind: Kind,
+    wait: Option<Wait>,
+    id: WriteId,
+    /// When the request was received. See [`Write::received_ns`].
+    received_ns: u64,
+}
+
+impl Request {
+    fn write(&self, subject: &ResourceKey, ops: Vec<Op>, warnings: Vec<String>) -> Write {
+        Write {
+            subject: subject.to_string(),
+            ops,
+            warnings,
+            received_ns: self.received_ns,
+            id: self.id,
+            wait: self.wait.clone(),
+        }
+    }
+}
+
+struct Replacement {
+    request: Request,
+    document: Document,
+}
+
+impl PlanWrite for Replacement {
+    async fn decide(&self, call: &Call, repeat: bool) -> Result<Decision, Error> {
+        decide_put(call, &self.request, &self.document, repeat).await
+    }
+}
+
+struct Removal(Request);
+
+impl PlanWrite for Removal {
+    async fn decide(&self, call: &Call, repeat: bool) -> Result<Decision, Error> {
+        decide_delete(call, &self.0, repeat)
+    }
+}
+
+async fn decide_put(call: &Call, request: &Request, document: &Document, repeat: bool) -> Result<Decision, Error> {
+    let mesh = call.mesh()?;
+    if let Some(subject) = key(request.kind, mesh, call.param("name")) {
+        call.require_change(&subject, Some(&document.spec))?;
+    }
+    let mut plan = plan_put(call.api(), &call.catalog, request.kind, mesh, call.param("name"), document).await?;
+    if let Some(expect) = requested_precondition(call, &plan.subject, repeat)?
+        && let Some(Op::Put(put)) = plan.ops.first_mut()
+    {
+        put.expect = expect;
+    }
+    let write = request.write(&plan.subject, plan.ops, plan.warnings);
+    Ok(Decision {
+        write,
+        subject: plan.subject,
+        title: plan.title,
+    })
+}
+
+/// Checks `If-Match` and `If-None-Match`. Returns `None` if the headers are absent or their conditions are met. A failed condition is an
+/// error, unless `repeat` says that the request may be a retry. The first attempt may be the reason why the condition fails now, so this
+/// function then returns a store precondition that cannot be met. The store returns the first attempt's result if it knows the request id,
+/// and otherwise rejects the write. Source: RFC 9110, section 13.1.
+fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<Expect>, Error> {
+    let present = call.catalog.get(subject).map(|resource| etag(resource));
+    let names = |header: HeaderName| {
+        let tags = call
+            .headers
+            .get(header)
+            .map(|value| value.to_str().unwrap_or_default().to_owned())?;
+        // Accept weak ETags too. An ETag names a version of the resource, and an HTTP proxy that compresses responses may mark it as weak.
+        let is_there = |present: &String| tags.trim() == "*" || tags.split(',').any(|tag| tag.trim().trim_start_matches("W/") == present);
+        Some(present.as_ref().is_some_and(is_there))
+    };
+    if names(header::IF_MATCH) != Some(false) && names(header::IF_NONE_MATCH) != Some(true) {
+        return Ok(None);
+    }
+    if repeat {
+        return Ok(Some(Expect::Version(NO_VERSION)));
+    }
+    Err(Error::precondition_failed(match present {
+        Some(tag) => format!("the resource has changed: its ETag is {tag}; read it again"),
+        None => "the resource does not exist".to_owned(),
+    }))
+}
+
+/// The ops and warnings for writing one resource.
+pub(super) struct Plan {
+    pub(super) subject: ResourceKey,
+    /// The title for error responses.
+    pub(super) title: &'static str,
+    /// The store operations. The first one writes the resource `subject` itself.
+    pub(super) ops: Vec<Op>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// Plans the creation or replacement of a resource. The resource's mesh must exist.
+pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<Plan, Error> {
+    let existing = key(kind, mesh, name).and_then(|k| catalog.get(&k).cloned());
+    if let Some(stored) = existing.as_ref().filter(|stored| is_zone_export(&api.site, stored, document)) {
+        return Ok(unchanged(catalog, stored));
+    }
+    let title = if existing.is_some() { check::UPDATE } else { check::CREATE };
+    let findings = validate(kind, mesh, name, document).await?;
+    let mut labels = check::document(&api.site, kind, mesh, name, document, existing.as_deref(), findings)
+        .map_err(|refused| Error::invalid(refused.title, refused.found))?;
+    ownership::keep_owner(&mut labels, existing.as_ref().map(|stored| &stored.labels));
+    if kind == Kind::Mesh {
+        complete_labels(&mut labels, existing.as_ref().map(|stored| &stored.labels));
+    }
+    let mut spec = document.spec.clone();
+    if let Some(stored) = existing.as_deref().filter(|_| kind == Kind::MeshService) {
+        keep_derived(stored, &mut spec, &mut labels);
+    }
+    let subject = ResourceKey::new(kind, mesh, name).map_err(|why| Error::invalid_field(rules::PROCESS, "name", why.to_string()))?;
+
+    let owner = (kind.descriptor().scope == Scope::Mesh)
+        .then(|| ResourceKey::mesh_itself(mesh))
+        .transpose();
+    let owner = owner.map_err(|why| Error::invalid_field(title, "mesh", why.to_string()))?;
+    let stored = preview(&subject, &document.spec, &labels, existing.as_deref());
+    let refused = gateway_certificates::check_renewal(&stored, existing.as_deref(), catalog);
+    if !refused.is_empty() {
+        return Err(Error::invalid(title, refused));
+    }
+    let expect = existing.as_ref().map_or(Expect::Absent, |e| Expect::Version(e.version));
+    let mut ops = vec![Op::Put(Put {
+        key: subject.clone(),
+        labels,
+        spec,
+        status: None,
+        owner,
+        expect,
+    })];
+    if kind == Kind::Mesh && existing.is_none() {
+        let skip = stored.spec::<Mesh>().map(|m| m.skip_creating_initial_policies).unwrap_or_default();
+        let more = defaults::of_mesh(&api.site, catalog, name, &skip).await.map_err(|error| {
+            tracing::error!(mesh = name, error = %ursa_runtime::error::Chain(&error), "cannot make the default resources of a mesh");
+            Error::internal(title)
+        })?;
+        ops.extend(more);
+    }
+    let mut warnings = document.warnings.clone();
+    warnings.extend(warnings::about(&stored, catalog));
+    Ok(Plan {
+        subject,
+        title,
+        ops,
+        warnings,
+    })
+}
+
+/// Keeps the parts of a MeshService that its zone derives from the proxies, unless the document has identities of its own. Otherwise calls
+/// would fail after each write, until the zone has derived these parts again.
+fn keep_derived(stored: &Resource, spec: &mut serde_json::Value, labels: &mut ursa_model::Labels) {
+    let (Some(spec), before) = (
+        spec.as_object_mut().filter(|spec| !spec.contains_key("identities")),
+        stored.spec.value(),
+    ) else {
+        return;
+    };
+    spec.extend(
+        ["state", "identities"]
+            .into_iter()
+            .filter_map(|field| Some((field.to_owned(), before.get(field)?.clone()))),
+    );
+    let instances = stored.labels.iter().filter(|(key, _)| ursa_model::instances::is_label(key));
+    labels.extend(instances.map(|(key, value)| (key.clone(), value.clone())));
+}
+
+/// Whether the document is an unchanged export of a resource that a zone owns. `kumactl export` omits the label `kuma.io/origin`.
+fn is_zone_export(site: &Site, stored: &Resource, document: &Document) -> bool {
+    let zone = document.labels.get(labels::ZONE).map(String::as_str);
+    site.is_global()
+        && stored.origin() == Some(Origin::Zone)
+        && zone.is_some()
+        && zone == stored.zone()
+        && !document.labels.contains_key(labels::ORIGIN)
+        && document.spec == stored.spec
+}
+
+/// Builds a plan that leaves a zone's resource unchanged and only returns a warning. An error would stop `kumactl apply` in the middle of a
+/// file.
+fn unchanged(catalog: &Catalog, stored: &Resource) -> Plan {
+    let zone = stored.zone().unwrap_or_default();
+    Plan {
+        subject: stored.key.clone(),
+        title: check::UPDATE,
+        ops: vec![keep(catalog, stored.key.clone())],
+        warnings: vec![format!("not changed: zone {zone} owns this resource")],
+    }
+}
+
+/// Validates a document's resource. Keys and certificates are checked on a blocking thread.
+async fn validate(kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<Findings, Error> {
+    if !validation::holds_credentials(kind, mesh, name) {
+        return Ok(validation::validate(&document.candidate(kind, mesh, name)));
+    }
+    let (mesh, name, document) = (mesh.to_owned(), name.to_owned(), document.clone());
+    let checked = tokio::task::spawn_blocking(move || validation::validate(&document.candidate(kind, &mesh, &name))).await;
+    checked.map_err(|error| {
+        tracing::error!(error = %ursa_runtime::error::Chain(&error), "the thread that checks keys and certificates failed");
+        Error::internal(rules::PROCESS)
+    })
+}
+
+fn refuse(title: &'static str, found: Violations) -> Result<(), Error> {
+    if found.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::invalid(title, found))
+    }
+}
+
+/// The resource as it will be stored, for values that are derived from it.
+fn preview(key: &ResourceKey, spec: &serde_json::Value, labels: &ursa_model::Labels, existing: Option<&Resource>) -> Resource {
+    Resource {
+        status: existing.and_then(|e| e.status.clone()),
+        ..Resource::unstored(key.clone(), labels.clone(), spec.clone())
+    }
+}
+
+/// Deletes a resource and what it owns.
+async fn delete(kind: Kind, mut call: Call) -> Answer<WriteResult> {
+    if call.mesh().is_err() {
+        call.refresh().await?;
+        call.mesh()?;
+    }
+    let id = WriteId::of(&call, &[])?;
+    let request = Request {
+        kind,
+        wait: wait::asked(&call)?,
+        id,
+        received_ns: now_ns(),
+    };
+    decide_and_commit(&mut call, id, &Removal(request)).await
+}
+
+/// Fails if the resource may not be deleted, because another control plane owns it or because it is in use.
+pub(super) fn may_delete(api: &Api, catalog: &Catalog, existing: &Resource) -> Result<(), Error> {
+    refuse(DELETE, rules::check_owned(&api.site, existing))?;
+    refuse(DELETE, check::unused(catalog, &api.backend.unknown_zones(), &existing.key))
+}
+
+fn decide_delete(call: &Call, request: &Request, repeat: bool) -> Result<Decision, Error> {
+    let kind = request.kind;
+    let mesh = call.mesh()?.to_owned();
+    let subject = key(kind, &mesh, call.param("name")).ok_or(Error::not_found(DELETE))?;
+    call.require_change(&subject, None)?;
+    let expect = match call.catalog.get(&subject) {
+        Some(existing) => may_delete(call.api(), &call.catalog, existing).map(|()| Expect::Present)?,
+        // The resource is not in the store, but an active rollout creates it, so zones already have it. Do not respond with 404.
+        None if is_in_rollout(&call.catalog, &subject) => Expect::Absent,
+        // The request may be a retry whose first attempt already deleted the resource. Propose the delete anyway, so that the store can
+        // return the first attempt's result.
+        None if repeat => Expect::Present,
+        None => return Err(Error::not_found(DELETE)),
+    };
+    let ops = vec![Op::Delete {
+        key: subject.clone(),
+        expect: requested_precondition(call, &subject, repeat)?.unwrap_or(expect),
+    }];
+    let write = request.write(&subject, ops, Vec::new());
+    Ok(Decision {
+        write,
+        subject,
+        title: DELETE,
+    })
+}
