@@ -132,6 +132,7 @@ nightly-programs:
 	@$(MAKE) --no-print-directory test-install
 	@$(MAKE) --no-print-directory test-edge
 	@$(MAKE) --no-print-directory test-apps
+	@$(MAKE) --no-print-directory test-api-client
 
 nightly-clusters:
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
@@ -290,11 +291,23 @@ test-apps: envoy demo-programs ## test: hold sessions of PostgreSQL, Redis, ngin
 	@.ci/prerequisites apps
 	@deploy/test-bed/apps/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-apps
 
+.PHONY: test-api test-api-client
+test-api: ## test: call every operation of the REST API beside a demo, and check each response against /openapi.json
+	@.ci/prerequisites api
+	@$(MAKE) --no-print-directory envoy demo-programs
+	@chaos-tests/beside-demo.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-api chaos-tests/api/operations.py
+
+test-api-client: ## test: generate a Python client from /openapi.json, and use it beside a demo
+	@.ci/prerequisites api
+	@$(MAKE) --no-print-directory envoy demo-programs
+	@chaos-tests/beside-demo.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-api-client chaos-tests/api/generated-client.sh
+
+# THEN names further scripts to run beside the same demo.
 test-monitoring: ## test: run the queries of alerts and dashboards in a real Prometheus, beside a demo
 	@.ci/prerequisites monitoring
 ifeq ($(METRICS),)
 	@$(MAKE) --no-print-directory envoy demo-programs
-	@deploy/monitoring/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-monitoring
+	@chaos-tests/beside-demo.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-monitoring deploy/monitoring/test.sh $(THEN)
 else
 	@deploy/monitoring/check.py $(METRICS)
 endif
