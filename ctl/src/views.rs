@@ -2,16 +2,30 @@
 use serde::Deserialize;
 use serde_json::Value;
 use ursa_ctl_client::client::typed;
-use ursa_model::kind::mesh_service::{MeshService, MeshServiceStatus};
+use ursa_model::kind::mesh_service::MeshServiceStatus;
 use ursa_model::kind::rollout::{Phase, RolloutStatus};
 use ursa_model::{Labels, kind::mesh_identity::MeshIdentityStatus};
 
 use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::Kind;
-use crate::resource::{NAMESPACE, WORKLOAD, ZONE, display_name, label, labels, meta, spec, status};
+use crate::resource::{NAMESPACE, WORKLOAD, ZONE, display_name, label, labels, meta, status};
 use crate::table::{Cell, Table};
 use crate::terminal::Colour;
+
+/// The status of a rollout as text, which can be read even if a newer version adds a phase.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct StatusText {
+    phase: String,
+    pub message: String,
+}
+
+impl StatusText {
+    pub(crate) fn of(rollout: &Value) -> Self {
+        status(rollout).unwrap_or_default()
+    }
+}
 
 /// Builds the table for resources of one type. `meshes` adds a column for the mesh.
 pub(crate) fn table(kind: &Kind, resources: &[Value], meshes: bool, wide: bool) -> Table {
@@ -107,11 +121,14 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "LABELS") => labels(resource).join(",").into(),
         (_, "WORKLOAD") => label(resource, WORKLOAD).into(),
         (_, "TARGET") => target(resource).into(),
-        ("Rollout", "STATUS") => status(resource).map_or("unknown".into(), |status: RolloutStatus| phase(status.phase)),
-        ("Rollout", "WHY") => status::<RolloutStatus>(resource).unwrap_or_default().message.into(),
+        ("Rollout", "STATUS") => status(resource).map_or_else(
+            || StatusText::of(resource).phase.into(),
+            |status: RolloutStatus| phase(status.phase),
+        ),
+        ("Rollout", "WHY") => StatusText::of(resource).message.into(),
         (_, "PORTS") => {
-            let ports = spec::<MeshService>(resource).unwrap_or_default().ports;
-            Vec::from_iter(ports.iter().map(|port| port.port.to_string())).join(",").into()
+            let ports = resource["spec"]["ports"].as_array().into_iter().flatten();
+            Vec::from_iter(ports.map(|port| port["port"].to_string())).join(",").into()
         }
         ("MeshInsight", "PROXIES") => {
             let count = |field: &str| resource["dataplanes"][field].as_u64().unwrap_or(0);
@@ -196,6 +213,25 @@ mod tests {
             let expected = [Some(shown), Some("shop"), stored].map(|text| text.map(Cell::from));
             assert_eq!(["NAME", "NAMESPACE", "STORED-NAME"].map(cell), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn values_of_a_newer_version_leave_no_cell_empty() {
+        let cell = |name: &str, resource: &Value, column| {
+            field(
+                &Kind {
+                    name: name.to_owned(),
+                    ..Kind::default()
+                },
+                resource,
+                column,
+            )
+        };
+        let rollout = json!({"status": {"phase": "Queued", "message": "it waits"}});
+        assert_eq!(cell("Rollout", &rollout, "STATUS"), Cell::from("Queued"));
+        assert_eq!(cell("Rollout", &rollout, "WHY"), Cell::from("it waits"));
+        let service = json!({"spec": {"state": "Asleep", "ports": [{"port": 80}]}});
+        assert_eq!(cell("MeshService", &service, "PORTS"), Cell::from("80"));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::{history::Name, writes::RolloutResult};
+use ursa_api::history::Name;
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_model::kind::rollout::{Phase, RolloutStatus};
@@ -17,7 +17,7 @@ use crate::kinds::part;
 use crate::resource::{self, meta, status};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, Progress, note, print, print_data, safe, warn, width};
-use crate::views::phase;
+use crate::views::{StatusText, phase};
 use crate::wait::duration;
 
 /// Poll interval of `--follow`.
@@ -101,11 +101,11 @@ impl InWaves {
         request["name"] = json!(self.rollout_name.as_deref().unwrap_or_default());
         let answer = client.call(Method::POST, &collection(mesh), Some(&request))?.body;
         warnings(&answer);
-        let RolloutResult { name, status, .. } = typed(&answer)?;
+        let name = meta(&answer).name;
         if self.follow {
-            return follow(client, mesh, &name);
+            return follow(client, mesh, name);
         }
-        print(&line(&name, &status.unwrap_or_default().message))?;
+        print(&line(name, &StatusText::of(&answer).message))?;
         note(&format!("Watch it with `ursactl rollout status {name} --mesh {mesh} --follow`."));
         Ok(())
     }
@@ -251,8 +251,7 @@ impl Rollout {
         let (mut client, mesh) = one.place.open()?;
         let name = chosen(&mut client, &mesh, one.name.as_ref())?;
         let answer = client.call(Method::POST, &format!("{}/{}/{action}", collection(&mesh), part(&name)), None)?;
-        let result: RolloutResult = typed(&answer.body)?;
-        print(&line(&name, &result.status.unwrap_or_default().message))
+        print(&line(&name, &StatusText::of(&answer.body).message))
     }
 }
 

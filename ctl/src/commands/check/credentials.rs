@@ -2,7 +2,6 @@
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 use ursa_diagnosis::{Finding, Verdict, check::plane};
-use ursa_model::kind::mesh_trust::MeshTrust;
 use ursa_pki::Bundle;
 
 use super::Facts;
@@ -38,6 +37,14 @@ pub(super) fn of_node(facts: &Facts) -> Vec<Finding> {
     facts.of_nodes("certificate", |cluster| plane::certificate(cluster, facts.now().unix_timestamp()))
 }
 
+/// The spec of a MeshTrust. Its bundles stay untyped, so that a bundle of a newer type does not hide the others.
+#[derive(Default, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Trust {
+    trust_domain: String,
+    ca_bundles: Vec<Value>,
+}
+
 /// Checks the control plane's CA and the CAs of the meshes' trust domains.
 pub(super) fn authorities(facts: &Facts) -> Vec<Finding> {
     let own = [(
@@ -45,10 +52,10 @@ pub(super) fn authorities(facts: &Facts) -> Vec<Finding> {
         facts.context.ca.as_str(),
         "Give the control plane a new CA, then `ursactl login`",
     )];
-    let trusts: Vec<MeshTrust> = facts.items("/meshtrusts").iter().filter_map(spec).collect();
+    let trusts: Vec<Trust> = facts.items("/meshtrusts").iter().filter_map(spec).collect();
     let trusts = trusts.iter().flat_map(|trust| {
         let title = format!("A CA of trust domain {}", trust.trust_domain);
-        let pems = trust.ca_bundles.iter().flat_map(|bundle| &bundle.pem).map(|pem| pem.value.as_str());
+        let pems = trust.ca_bundles.iter().filter_map(|bundle| bundle["pem"]["value"].as_str());
         pems.map(move |pem| (title.clone(), pem, "Give its MeshIdentity a new CA"))
     });
     // The control plane reports its own CA if that expires soon.
