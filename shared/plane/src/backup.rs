@@ -58,7 +58,7 @@ pub(crate) fn routes(store: &Store) -> Vec<Route> {
     routes! { [tag: "Nodes", lenient: true, global_only: true]
         /// Download an encrypted backup of all stored data
         POST "/cluster/backup" => (Parts { store: store.clone(), turn: Arc::new(Semaphore::new(1)) }, backup), Admin(ACCESS),
-            authorizes_late: true, media: ["application/octet-stream"], example: r#"{"recipients": ["age1…"]}"#;
+            media: ["application/octet-stream"], example: r#"{"recipients": ["age1…"]}"#;
     }
 }
 
@@ -81,7 +81,6 @@ async fn backup(parts: Parts, call: Call, body: Input<BackupRequest>) -> RawAnsw
     if body.len() > MAX_BODY {
         return Err(Error::too_large(MAX_BODY));
     }
-    call.authorize()?;
     let recipients = recipients(&body)?;
     let turn = parts.turn.try_acquire_owned();
     let turn = turn.map_err(|_| Error::conflict("a backup is being made at this node: wait until it is done, or ask another node"))?;

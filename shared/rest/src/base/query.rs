@@ -53,7 +53,8 @@ impl Query {
         self.0.iter().map(|(name, _)| name.as_str())
     }
 
-    fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+    /// Returns all values of a parameter.
+    pub fn all(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.iter().filter(move |(k, _)| k == name).map(|(_, v)| v.as_str())
     }
 
