@@ -873,7 +873,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               trustDomain:
-                description: The name of the trust domain, 1..=253 bytes.
+                description: The name of the trust domain, 1 to 253 bytes.
                 type: string
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -1247,11 +1247,11 @@ spec:
                 description: |-
                   The proxies whose inbounds the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -1336,11 +1336,11 @@ spec:
                 description: |-
                   The proxies whose outbound requests the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -1842,11 +1842,11 @@ spec:
                       description: |-
                         The services to which the routed requests are addressed, or the gateway at which the requests arrive.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -1994,11 +1994,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -2027,7 +2027,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               rules:
-                description: The timeouts of inbound traffic, by caller.
+                description: The timeouts of inbound traffic, by caller. A policy has either `rules` or `to`.
                 items:
                   description: An item of `rules`, in a policy whose configuration can depend on the caller.
                   properties:
@@ -2132,11 +2132,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -2225,11 +2225,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -2315,11 +2315,11 @@ spec:
                 description: |-
                   The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -2383,7 +2383,7 @@ spec:
                               type: integer
                             perTryTimeout:
                               description: |-
-                                The timeout of each attempt. 0 disables it. If absent, the route's timeout applies.
+                                The timeout of each attempt. `0s` disables it. If absent, the route's timeout applies.
                                 
                                 A duration such as 15s.
                               type: string
@@ -2479,7 +2479,7 @@ spec:
                               type: integer
                             perTryTimeout:
                               description: |-
-                                The timeout of each attempt. 0 disables it. If absent, the route's timeout applies.
+                                The timeout of each attempt. `0s` disables it. If absent, the route's timeout applies.
                                 
                                 A duration such as 15s.
                               type: string
@@ -2585,11 +2585,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -2729,7 +2729,7 @@ spec:
                                       description: An endpoint is evaluated only if it got this many requests in one interval.
                                       type: integer
                                     threshold:
-                                      description: The percentage of failed requests at which an endpoint is ejected, 0..=100.
+                                      description: The percentage of failed requests at which an endpoint is ejected, 0 to 100.
                                       type: integer
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
@@ -2783,7 +2783,7 @@ spec:
                             healthyPanicThreshold:
                               description: >-
                                 If a smaller percentage of endpoints is healthy, Envoy sends requests to all
-                                endpoints (panic mode). 0..=100.
+                                endpoints (panic mode). 0 to 100.
                               x-kubernetes-preserve-unknown-fields: true
                             interval:
                               description: |-
@@ -2792,7 +2792,7 @@ spec:
                                 A duration such as 15s.
                               type: string
                             maxEjectionPercent:
-                              description: Maximum percentage of endpoints that may be ejected, 0..=100.
+                              description: Maximum percentage of endpoints that may be ejected, 0 to 100.
                               type: integer
                             splitExternalAndLocalErrors:
                               description: Counts failed connections, resets and timeouts separately from error responses.
@@ -2805,11 +2805,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -2891,7 +2891,7 @@ spec:
                                       description: An endpoint is evaluated only if it got this many requests in one interval.
                                       type: integer
                                     threshold:
-                                      description: The percentage of failed requests at which an endpoint is ejected, 0..=100.
+                                      description: The percentage of failed requests at which an endpoint is ejected, 0 to 100.
                                       type: integer
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
@@ -2945,7 +2945,7 @@ spec:
                             healthyPanicThreshold:
                               description: >-
                                 If a smaller percentage of endpoints is healthy, Envoy sends requests to all
-                                endpoints (panic mode). 0..=100.
+                                endpoints (panic mode). 0 to 100.
                               x-kubernetes-preserve-unknown-fields: true
                             interval:
                               description: |-
@@ -2954,7 +2954,7 @@ spec:
                                 A duration such as 15s.
                               type: string
                             maxEjectionPercent:
-                              description: Maximum percentage of endpoints that may be ejected, 0..=100.
+                              description: Maximum percentage of endpoints that may be ejected, 0 to 100.
                               type: integer
                             splitExternalAndLocalErrors:
                               description: Counts failed connections, resets and timeouts separately from error responses.
@@ -2970,11 +2970,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -3053,7 +3053,7 @@ spec:
                                       description: An endpoint is evaluated only if it got this many requests in one interval.
                                       type: integer
                                     threshold:
-                                      description: The percentage of failed requests at which an endpoint is ejected, 0..=100.
+                                      description: The percentage of failed requests at which an endpoint is ejected, 0 to 100.
                                       type: integer
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
@@ -3107,7 +3107,7 @@ spec:
                             healthyPanicThreshold:
                               description: >-
                                 If a smaller percentage of endpoints is healthy, Envoy sends requests to all
-                                endpoints (panic mode). 0..=100.
+                                endpoints (panic mode). 0 to 100.
                               x-kubernetes-preserve-unknown-fields: true
                             interval:
                               description: |-
@@ -3116,7 +3116,7 @@ spec:
                                 A duration such as 15s.
                               type: string
                             maxEjectionPercent:
-                              description: Maximum percentage of endpoints that may be ejected, 0..=100.
+                              description: Maximum percentage of endpoints that may be ejected, 0 to 100.
                               type: integer
                             splitExternalAndLocalErrors:
                               description: Counts failed connections, resets and timeouts separately from error responses.
@@ -3129,11 +3129,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -3288,7 +3288,7 @@ spec:
                                   properties:
                                     interval:
                                       description: |-
-                                        The length of the interval.
+                                        The length of the interval. It must be above 50ms.
                                         
                                         A duration such as 15s.
                                       type: string
@@ -3310,7 +3310,7 @@ spec:
                                   properties:
                                     interval:
                                       description: |-
-                                        The length of the interval.
+                                        The length of the interval. It must be above 50ms.
                                         
                                         A duration such as 15s.
                                       type: string
@@ -3372,13 +3372,13 @@ spec:
                 type: array
               targetRef:
                 description: |-
-                  The proxies that the policy applies to; absent means the whole mesh.
+                  The proxies that the policy applies to. With `rules`, the kind must be `Dataplane`.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -3476,7 +3476,7 @@ spec:
                                   properties:
                                     interval:
                                       description: |-
-                                        The length of the interval.
+                                        The length of the interval. It must be above 50ms.
                                         
                                         A duration such as 15s.
                                       type: string
@@ -3498,7 +3498,7 @@ spec:
                                   properties:
                                     interval:
                                       description: |-
-                                        The length of the interval.
+                                        The length of the interval. It must be above 50ms.
                                         
                                         A duration such as 15s.
                                       type: string
@@ -3520,11 +3520,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -4161,11 +4161,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -4262,10 +4262,10 @@ spec:
                                 description: "Aborts the request: the proxy responds, and the application does not receive the request."
                                 properties:
                                   httpStatus:
-                                    description: The status of the response, 200..=599.
+                                    description: The status of the response, 200 to 599.
                                     type: integer
                                   percentage:
-                                    description: Percentage of requests to abort, 0..=100.
+                                    description: "Percentage of requests to abort, 0 to 100. Quote a decimal: \"0.5\"."
                                     x-kubernetes-preserve-unknown-fields: true
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
@@ -4273,7 +4273,7 @@ spec:
                                 description: Delays the request before the application receives it.
                                 properties:
                                   percentage:
-                                    description: Percentage of requests to delay, 0..=100.
+                                    description: "Percentage of requests to delay, 0 to 100. Quote a decimal: \"0.5\"."
                                     x-kubernetes-preserve-unknown-fields: true
                                   value:
                                     description: |-
@@ -4292,7 +4292,7 @@ spec:
                                       The others are `Mbps` and `Gbps`.
                                     type: string
                                   percentage:
-                                    description: Percentage of requests to throttle, 0..=100.
+                                    description: "Percentage of requests to throttle, 0 to 100. Quote a decimal: \"0.5\"."
                                     x-kubernetes-preserve-unknown-fields: true
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
@@ -4347,11 +4347,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -4394,10 +4394,10 @@ spec:
                                 description: "Aborts the request: the proxy responds, and the application does not receive the request."
                                 properties:
                                   httpStatus:
-                                    description: The status of the response, 200..=599.
+                                    description: The status of the response, 200 to 599.
                                     type: integer
                                   percentage:
-                                    description: Percentage of requests to abort, 0..=100.
+                                    description: "Percentage of requests to abort, 0 to 100. Quote a decimal: \"0.5\"."
                                     x-kubernetes-preserve-unknown-fields: true
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
@@ -4405,7 +4405,7 @@ spec:
                                 description: Delays the request before the application receives it.
                                 properties:
                                   percentage:
-                                    description: Percentage of requests to delay, 0..=100.
+                                    description: "Percentage of requests to delay, 0 to 100. Quote a decimal: \"0.5\"."
                                     x-kubernetes-preserve-unknown-fields: true
                                   value:
                                     description: |-
@@ -4424,7 +4424,7 @@ spec:
                                       The others are `Mbps` and `Gbps`.
                                     type: string
                                   percentage:
-                                    description: Percentage of requests to throttle, 0..=100.
+                                    description: "Percentage of requests to throttle, 0 to 100. Quote a decimal: \"0.5\"."
                                     x-kubernetes-preserve-unknown-fields: true
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
@@ -4437,11 +4437,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -4527,11 +4527,11 @@ spec:
                 description: |-
                   The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -4663,7 +4663,7 @@ spec:
                             A duration such as 15s.
                           type: string
                         intervalJitterPercent:
-                          description: "Maximum random time added to each interval, in percent of the interval: 0..=100."
+                          description: "Maximum random time added to each interval, in percent of the interval: 0 to 100."
                           type: integer
                         noTrafficInterval:
                           description: |-
@@ -4707,11 +4707,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -4797,11 +4797,11 @@ spec:
                 description: |-
                   The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -5062,11 +5062,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -5204,11 +5204,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -5483,11 +5483,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -5664,11 +5664,11 @@ spec:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -5756,11 +5756,11 @@ spec:
                 description: |-
                   The proxies whose outbound connections the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -5848,11 +5848,11 @@ spec:
                       description: |-
                         The services to which the routed connections are addressed, or the gateway at which the connections arrive.
                         
-                        The target of a policy or of one of its items. Absent or empty labels select everything.
+                        The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
-                            The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                            The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                             
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
@@ -6232,11 +6232,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -6535,11 +6535,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -6782,11 +6782,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -6919,11 +6919,11 @@ spec:
                             description: |-
                               The policy must select these proxies, or a subset of them.
                               
-                              The target of a policy or of one of its items. Absent or empty labels select everything.
+                              The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                             properties:
                               kind:
                                 description: |-
-                                  The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                                  The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                                   
                                   One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                                   - GatewayBackend: One of a MeshGateway's `backends`.
@@ -6955,11 +6955,11 @@ spec:
                                 description: |-
                                   The destinations that the policy may name in `to`.
                                   
-                                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                                 properties:
                                   kind:
                                     description: |-
-                                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                                       
                                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -7494,11 +7494,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -7642,7 +7642,7 @@ spec:
                               properties:
                                 interval:
                                   description: |-
-                                    The length of the interval.
+                                    The length of the interval. It must be above 50ms.
                                     
                                     A duration such as 15s.
                                   type: string
@@ -7709,11 +7709,11 @@ spec:
                 description: |-
                   The proxies that the policy applies to.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
@@ -8022,11 +8022,11 @@ spec:
                 description: |-
                   Selects the gateway's proxies, which must belong to one workload. Their Dataplanes have the field `networking.gateway`.
                   
-                  The target of a policy or of one of its items. Absent or empty labels select everything.
+                  The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
-                      The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+                      The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
                       
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.

@@ -88,11 +88,12 @@ pub const DESTINATIONS_AND_ROUTES: [TargetKind; 5] = [
     TargetKind::MeshHTTPRoute,
 ];
 
-/// The target of a policy or of one of its items. Absent or empty labels select everything.
+/// The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetRef {
-    /// The kind of resource to select. `Mesh` selects everything, and `Dataplane` selects proxies.
+    /// The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to`
+    /// selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
     pub kind: TargetKind,
     /// Selects the resources that have all these labels. The label `kuma.io/display-name` selects by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]

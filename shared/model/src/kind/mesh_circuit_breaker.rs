@@ -79,7 +79,7 @@ pub struct OutlierDetection {
     /// How long an ejection lasts. It is multiplied by the number of the endpoint's consecutive ejections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_ejection_time: Option<GoDuration>,
-    /// Maximum percentage of endpoints that may be ejected, 0..=100.
+    /// Maximum percentage of endpoints that may be ejected, 0 to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_ejection_percent: Option<u32>,
     /// Counts failed connections, resets and timeouts separately from error responses.
@@ -87,7 +87,7 @@ pub struct OutlierDetection {
     pub split_external_and_local_errors: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detectors: Option<Detectors>,
-    /// If a smaller percentage of endpoints is healthy, Envoy sends requests to all endpoints (panic mode). 0..=100.
+    /// If a smaller percentage of endpoints is healthy, Envoy sends requests to all endpoints (panic mode). 0 to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthy_panic_threshold: Option<IntOrString>,
 }
@@ -143,7 +143,7 @@ pub struct FailurePercentage {
     /// An endpoint is evaluated only if it got this many requests in one interval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_volume: Option<u32>,
-    /// The percentage of failed requests at which an endpoint is ejected, 0..=100.
+    /// The percentage of failed requests at which an endpoint is ejected, 0 to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub threshold: Option<u32>,
 }

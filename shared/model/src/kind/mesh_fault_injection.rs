@@ -52,9 +52,9 @@ pub struct Fault {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Abort {
-    /// The status of the response, 200..=599.
+    /// The status of the response, 200 to 599.
     pub http_status: u32,
-    /// Percentage of requests to abort, 0..=100.
+    /// Percentage of requests to abort, 0 to 100. Quote a decimal: "0.5".
     pub percentage: IntOrString,
 }
 
@@ -63,7 +63,7 @@ pub struct Abort {
 pub struct Delay {
     /// How long the request waits.
     pub value: GoDuration,
-    /// Percentage of requests to delay, 0..=100.
+    /// Percentage of requests to delay, 0 to 100. Quote a decimal: "0.5".
     pub percentage: IntOrString,
 }
 
@@ -72,7 +72,7 @@ pub struct Delay {
 pub struct ResponseBandwidth {
     /// The bandwidth limit, such as `10kbps`. The unit `kbps` means KiB per second. The others are `Mbps` and `Gbps`.
     pub limit: String,
-    /// Percentage of requests to throttle, 0..=100.
+    /// Percentage of requests to throttle, 0 to 100. Quote a decimal: "0.5".
     pub percentage: IntOrString,
 }
 

@@ -50,7 +50,7 @@ pub struct Conf {
     /// Maximum random time added to each interval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval_jitter: Option<GoDuration>,
-    /// Maximum random time added to each interval, in percent of the interval: 0..=100.
+    /// Maximum random time added to each interval, in percent of the interval: 0 to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval_jitter_percent: Option<u32>,
     /// The behavior when most endpoints are unhealthy (Envoy's panic mode). If true, requests fail. If false, they go to all endpoints,

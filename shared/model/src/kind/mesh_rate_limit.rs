@@ -20,7 +20,7 @@ const SHORTEST_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshRateLimit {
-    /// The proxies that the policy applies to; absent means the whole mesh.
+    /// The proxies that the policy applies to. With `rules`, the kind must be `Dataplane`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     /// Has no effect, because the called proxies enforce the limit. Use `rules`.
@@ -80,7 +80,7 @@ pub struct LocalTcp {
 pub struct Rate {
     /// The number of requests or connections in each interval.
     pub num: u32,
-    /// The length of the interval.
+    /// The length of the interval. It must be above 50ms.
     pub interval: GoDuration,
 }
 

@@ -56,7 +56,7 @@ pub struct Http {
     /// Maximum number of retries. 0 disables retries. If absent, Envoy's default of 1 applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub num_retries: Option<u32>,
-    /// The timeout of each attempt. 0 disables it. If absent, the route's timeout applies.
+    /// The timeout of each attempt. `0s` disables it. If absent, the route's timeout applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_try_timeout: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -88,7 +88,7 @@ pub struct Grpc {
     /// Maximum number of retries. 0 disables retries. If absent, Envoy's default of 1 applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub num_retries: Option<u32>,
-    /// The timeout of each attempt. 0 disables it. If absent, the route's timeout applies.
+    /// The timeout of each attempt. `0s` disables it. If absent, the route's timeout applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_try_timeout: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -20,7 +20,7 @@ pub struct MeshTimeout {
     /// The timeouts of outbound traffic, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
-    /// The timeouts of inbound traffic, by caller.
+    /// The timeouts of inbound traffic, by caller. A policy has either `rules` or `to`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
     /// The settings for inbound traffic in Kuma 2's format. Kuma 3 uses `rules` instead.

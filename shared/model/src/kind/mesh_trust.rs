@@ -9,7 +9,7 @@ use crate::validate::Violations;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTrust {
-    /// The name of the trust domain, 1..=253 bytes.
+    /// The name of the trust domain, 1 to 253 bytes.
     pub trust_domain: String,
     /// The trusted root certificates.
     #[serde(default)]
