@@ -51,6 +51,9 @@ fn mount(shared: &Arc<Shared>, routes: Vec<Route>) -> Router {
 async fn serve(shared: Arc<Shared>, route: Arc<Route>, request: Request) -> RawAnswer {
     let (operation, (parts, body)) = (&route.operation, request.into_parts());
     let mut call = Call::new(shared, operation, parts).await?;
+    if operation.lenient && !operation.method.is_safe() {
+        parameters::refuse_dry_run(&call.query)?;
+    }
     match operation.lenient {
         true => parameters::check(&call.query, &call.shared.lenient_parameters, true)?,
         false => parameters::check(&call.query, &Vec::from_iter(operation.parameters().map(|known| known.name)), false)?,

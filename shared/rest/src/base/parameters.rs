@@ -27,7 +27,7 @@ pub const fn flag(name: &'static str, about: &'static str) -> Parameter {
     typed(name, "boolean", about)
 }
 
-pub(crate) const STALE: Parameter = flag("stale", "Read this node's own state, without asking the leader");
+pub(crate) const STALE: Parameter = flag("stale", "For reads: use this node's own state, without asking the leader");
 pub(crate) const SIZE: Parameter = typed("size", "integer", "Items per page, 1 to 1000");
 pub(crate) const OFFSET: Parameter = typed("offset", "integer", "Number of items to skip");
 pub(crate) const NAME_PART: Parameter = text("name", "Only names that contain this text");
@@ -42,6 +42,18 @@ pub(crate) const WAIT: Parameter = text("wait", "Wait at most this time, such as
 pub(crate) const WAIT_FOR_PROXIES: Parameter = text("waitForProxies", "Wait at most this time until the proxies run the change");
 pub(crate) const FORCE: Parameter = flag("force", "Write even if a cluster owns the resource, and abort its rollout");
 pub(crate) const DRY_RUN: Parameter = flag("dryRun", "Only show what would change");
+
+/// Rejects a request for a dry run, in any spelling. Call it for a lenient route that writes, which would otherwise make the change.
+pub(crate) fn refuse_dry_run(query: &Query) -> Result<(), Error> {
+    let asks =
+        |name: &&str| name.replace(['-', '_'], "").eq_ignore_ascii_case(DRY_RUN.name) && query.all(name).any(|value| value != "false");
+    match query.names().find(asks) {
+        Some(name) => Err(Error::bad_request(format_args!(
+            "this route has no {name:?}, and nothing was changed; preview changes of resources with POST /changesets?dryRun=true"
+        ))),
+        None => Ok(()),
+    }
+}
 
 /// Rejects a parameter that is not `known`. A `lenient` check rejects it only if its name resembles a known one.
 pub(crate) fn check(query: &Query, known: &[&str], lenient: bool) -> Result<(), Error> {

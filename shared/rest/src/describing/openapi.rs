@@ -7,7 +7,7 @@ use schemars::{
 use serde_json::{Value, json};
 
 use super::{examples, schemas};
-use crate::base::{ErrorBody, Parameter};
+use crate::base::{ErrorBody, Parameter, parameters::WAIT_FOR_PROXIES};
 use crate::routing::{Content, Operation, Right, Shared};
 
 pub(super) fn document(shared: &Shared) -> Value {
@@ -89,7 +89,7 @@ fn describe(operation: &Operation, requests: &mut SchemaGenerator, responses: &m
     let mut answers = json!({"default": {"description": "The request failed; `detail` says why", "content": error}});
     for status in operation.status.iter().chain(operation.status.is_empty().then_some(&200)) {
         let reason = http::StatusCode::from_u16(*status).ok().and_then(|code| code.canonical_reason());
-        answers[status.to_string()] = json!({"description": reason, "content": content});
+        answers[status.to_string()] = json!({"description": reason, "content": content, "headers": response_headers(operation)});
     }
     let mut described = json!({
         "operationId": operation.id.clone().unwrap_or_else(|| id(operation)),
@@ -97,7 +97,7 @@ fn describe(operation: &Operation, requests: &mut SchemaGenerator, responses: &m
         "summary": operation.summary,
         "description": operation.condition,
         "deprecated": operation.deprecated,
-        "parameters": in_path.chain(operation.parameters().map(parameter)).collect::<Vec<_>>(),
+        "parameters": in_path.chain(operation.parameters().map(parameter)).chain(request_headers(operation)).collect::<Vec<_>>(),
         "responses": answers,
     });
     if let Some(needed) = needed(operation) {
@@ -115,6 +115,50 @@ fn describe(operation: &Operation, requests: &mut SchemaGenerator, responses: &m
         }
     }
     described
+}
+
+fn request_headers(operation: &Operation) -> impl Iterator<Item = Value> {
+    let writes_one = matches!(operation.right, Right::WriteKind(_));
+    let headers = [
+        (
+            waits(operation),
+            "Idempotency-Key",
+            "Any text. A write that is repeated with it is applied once",
+        ),
+        (writes_one, "If-Match", "Write only if the resource still has this `ETag`"),
+        (
+            writes_one && operation.method == http::Method::PUT,
+            "If-None-Match",
+            "With `*`, write only if the resource does not exist",
+        ),
+    ];
+    let header = |(_, name, about)| json!({"name": name, "in": "header", "description": about, "schema": {"type": "string"}});
+    headers.into_iter().filter(|header| header.0).map(header)
+}
+
+fn response_headers(operation: &Operation) -> Value {
+    let reads_one = matches!(operation.right, Right::ReadKind(_)) && operation.path.ends_with("{name}");
+    let headers = [
+        (true, "ursa-revision", "The revision of the store"),
+        (reads_one, "ETag", "The version of the resource"),
+        (
+            waits(operation),
+            "ursa-applied",
+            "With `wait`: whether all connected zones have the change",
+        ),
+        (
+            waits(operation),
+            "ursa-in-effect",
+            "With `waitForProxies`: `true`, `false` or `unknown`",
+        ),
+    ];
+    let header = |(_, name, about)| (name, json!({"description": about, "schema": {"type": "string"}}));
+    headers.into_iter().filter(|header| header.0).map(header).collect()
+}
+
+/// Whether the operation commits a change for which the caller can wait.
+fn waits(operation: &Operation) -> bool {
+    !operation.method.is_safe() && operation.parameters().any(|known| known.name == WAIT_FOR_PROXIES.name)
 }
 
 /// Says what a caller needs. Returns `None` if every reader may call the operation.

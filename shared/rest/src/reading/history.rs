@@ -16,7 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
     let from = parameters::text("from", "After this revision or time");
     let to = parameters::text("to", "Up to this revision or time");
     routes! { [tag: "Changes", condition: "Only administrators see changes of secrets, and who made a change."]
-        /// What differs between two revisions
+        /// What differs between two revisions; `from` must be given
         GET "/_changes" => changes, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE, OFFSET];
         /// Who changed what
         GET "/_history" => log, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE];

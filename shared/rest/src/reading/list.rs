@@ -25,7 +25,7 @@ const AFTER: Parameter = text(
     "The resource after which the page begins, as in `next` of the previous page",
 );
 const FILTER: Parameter = typed("filter", "object", "Only resources with these labels: `filter[labels.team]=a`");
-const WATCH: Parameter = flag("watch", "Stream the whole list, then every change");
+const WATCH: Parameter = flag("watch", "Stream the whole list, then every change; not for an overview");
 const GATEWAY: Parameter = text("gateway", "`true` or `delegated`: only gateways. `false`: no gateways");
 const TAG: Parameter = text("tag", "Only proxies with a label or gateway tag that contains a text: `KEY:TEXT`");
 

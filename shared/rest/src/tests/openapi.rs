@@ -25,6 +25,24 @@ fn filled(path: &str) -> String {
 }
 
 #[tokio::test]
+async fn a_write_returns_the_headers_that_it_declares() {
+    let server = Server::global().await;
+    let put = &description(&server).await["paths"]["/meshes/{name}"]["put"];
+    assert!(
+        put["parameters"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|known| known["name"] == "If-Match")
+    );
+    let answer = server
+        .put("/meshes/m?wait=1ms&waitForProxies=1ms", json!({"type": "Mesh", "name": "m"}))
+        .await;
+    let declared = put["responses"]["201"]["headers"].as_object().unwrap();
+    assert_eq!(declared.keys().filter(|name| answer.headers.contains_key(*name)).count(), 3);
+}
+
+#[tokio::test]
 async fn the_description_of_an_enum_lists_only_its_values() {
     let document = description(&Server::global().await).await;
     let state = &document["components"]["schemas"]["MeshService"]["properties"]["spec"]["properties"]["state"];

@@ -15,6 +15,8 @@ async fn a_misspelt_parameter_is_refused_with_the_nearest_one() {
         "a write that would not wait", As::Admin, "PUT", &format!("{MTP}?wiat=5s"), json, body() => 400, BAD, r#"\"wiat\", did you mean \"wait\""#;
         "in capitals", As::Admin, "PUT", &format!("{MTP}?Wait=5s"), json, body() => 400, BAD, r#"did you mean \"wait\""#;
         "a removal that would not wait", As::Admin, "DELETE", "/meshes/default?waits=5s", "", "" => 400, BAD, r#"did you mean \"wait\""#;
+        "a removal that would be carried out", As::Admin, "DELETE", "/meshes/default?dryRun=true", "", "" => 400, BAD, "nothing was changed";
+        "a write that would be carried out", As::Admin, "PUT", &format!("{MTP}?dry-run"), json, body() => 400, BAD, "nothing was changed";
         "a rollback that would be carried out", As::Admin, "POST", "/_rollback?dryRun=true", json, r#"{"to":1}"# => 400, BAD, r#"\"dryRun\", known here are: wait"#;
     }
     gets! { table;
