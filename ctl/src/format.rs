@@ -70,5 +70,11 @@ fn template(format: &str, argument: &str) -> Result<Template> {
     if text.contains(".metadata.name") || text.contains(".metadata.labels") {
         warn("the name and labels of a resource are not in .metadata: write .name or .labels");
     }
+    if !text.contains('{') {
+        warn("the template selects nothing: put the path in braces, as in {.items[*].name}");
+    }
+    if text.contains(".labels.kuma.io/") || text.contains(".labels.ursa.io/") {
+        warn(r"escape the dots in the name of a label, as in .labels.kuma\.io/zone");
+    }
     Template::parse(&text, format == "jsonpath-as-json")
 }

@@ -23,7 +23,7 @@ use crate::wait::Wait;
 /// The flag `--dry-run` of `apply` and `delete`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct DryRun {
-    /// Only show what would change. The values `client` and `server` are accepted as in kubectl, and make no difference
+    /// Only show what would change. As in kubectl, the values `client` and `server` do that too, and `none` makes the change
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "client", hide_possible_values = true,
         value_parser = ["client", "server", "none"])]
     dry_run: Option<String>,

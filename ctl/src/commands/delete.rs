@@ -127,7 +127,19 @@ impl Delete {
     fn preview(&self, client: &mut Client, targets: &[Target]) -> Result<()> {
         let mut deleted = BTreeSet::new();
         for batch in targets.chunks(BATCH) {
-            deleted.extend(dry_run(client, batch, self.waves.force)?);
+            match dry_run(client, batch, self.waves.force) {
+                // A denial names only the type, so find the resource at which the deletion would stop.
+                Err(denial) if denial.exit() == Exit::Denied && batch.len() > 1 => {
+                    for target in batch {
+                        let allowed = dry_run(client, std::slice::from_ref(target), self.waves.force);
+                        for title in allowed.map_err(|error| error.about(title(target)))? {
+                            print_step(&format!("{title} would be deleted\n"))?;
+                        }
+                    }
+                    return Err(denial);
+                }
+                titles => deleted.extend(titles?),
+            }
         }
         for title in targets.iter().map(title) {
             match deleted.remove(&title) {

@@ -54,6 +54,7 @@ struct Field {
 impl Field {
     /// Resolves `TYPE.FIELD.FIELD`. Ignores letter case, and indexes such as `[0]`, so that the path from a validation error works.
     fn find(text: &str) -> Result<Self> {
+        let text = text.replacen(".kuma.io", "", 1);
         let mut words = text.trim_end_matches('.').split('.').filter_map(|word| word.split('[').next());
         let kind = Kinds::built_in().find(words.next().unwrap_or_default())?.name.parse::<Kind>();
         let kind = kind.map_err(|error| Error::usage(error.to_string()))?;

@@ -47,6 +47,12 @@ fn a_template_reads_what_json_prints() {
     }
     assert_eq!(bed.run(&["get", "mt", "-ojsonpath={.items[3]}"]).code, 1);
     assert!(bed.run(&["get", "mt/a", "-ojsonpath={.metadata.name}"]).err.contains("write .name"));
+    assert!(bed.run(&["get", "mt/a", "-ojsonpath=.name"]).err.contains("in braces"));
+    assert!(
+        bed.run(&["get", "mt/a", "-ojsonpath={.labels.kuma.io/zone}"])
+            .err
+            .contains("escape the dots")
+    );
 }
 
 #[test]
@@ -92,4 +98,16 @@ fn a_dry_run_fails_if_the_deletion_would() {
         let done = bed.run(&["delete", "mt/a", "--dry-run"]);
         assert_eq!((done.code, &*done.out), (code, ""));
     }
+}
+
+#[test]
+fn a_dry_run_names_the_resource_that_the_user_may_not_delete() {
+    let (bed, _) = with_timeouts();
+    let denied = (StatusCode::FORBIDDEN, json!({"title": "T", "detail": "no"}));
+    let change = json!({"operation": "delete", "type": "MeshTimeout", "mesh": "default", "name": "a"});
+    let allowed = (StatusCode::OK, json!({"changes": [change]}));
+    bed.api.lock().unwrap().first = vec![(StatusCode::OK, types()), denied.clone(), allowed, denied];
+    let done = bed.run(&["delete", "mt", "a", "b", "--dry-run"]);
+    assert_eq!((done.code, &*done.out), (6, "MeshTimeout default/a would be deleted\n"));
+    assert!(done.err.contains("MeshTimeout default/b"), "{}", done.err);
 }
