@@ -105,7 +105,8 @@ fn a_dry_run_names_the_resource_that_the_user_may_not_delete() {
     let (bed, _) = with_timeouts();
     let denied = (StatusCode::FORBIDDEN, json!({"title": "T", "detail": "no"}));
     let change = json!({"operation": "delete", "type": "MeshTimeout", "mesh": "default", "name": "a"});
-    let allowed = (StatusCode::OK, json!({"changes": [change]}));
+    let result = json!({"history": "h", "revision": 3, "dryRun": true, "changes": [change]});
+    let allowed = (StatusCode::OK, result);
     bed.api.lock().unwrap().first = vec![(StatusCode::OK, types()), denied.clone(), allowed, denied];
     let done = bed.run(&["delete", "mt", "a", "b", "--dry-run"]);
     assert_eq!((done.code, &*done.out), (6, "MeshTimeout default/a would be deleted\n"));
