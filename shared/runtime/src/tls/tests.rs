@@ -1,5 +1,6 @@
-//! Tests the TLS files: first start, restart, renewal, damaged files, and files of another CA.
+//! Tests the TLS files (first start, restart, renewal, damaged files, files of another CA) and handshakes.
 use super::*;
+use rustls::NamedGroup;
 use std::os::unix::fs::PermissionsExt;
 use time::Duration as Span;
 
@@ -90,6 +91,57 @@ fn bad_input_has_typed_errors() {
     assert!(der.contains("openssl x509 -inform der"), "{der}");
 }
 
+/// Runs a handshake in memory, and returns the key exchange that both sides chose.
+fn handshake(client: Arc<ClientConfig>, server: Arc<ServerConfig>, name: &'static str) -> Result<NamedGroup, rustls::Error> {
+    let mut client = rustls::ClientConnection::new(client, name.try_into().unwrap()).unwrap();
+    let mut server = rustls::ServerConnection::new(server).unwrap();
+    while client.is_handshaking() || server.is_handshaking() {
+        let mut sent = Vec::new();
+        client.write_tls(&mut sent).unwrap();
+        server.read_tls(&mut sent.as_slice()).unwrap();
+        server.process_new_packets()?;
+        let mut answer = Vec::new();
+        server.write_tls(&mut answer).unwrap();
+        client.read_tls(&mut answer.as_slice()).unwrap();
+        client.process_new_packets()?;
+    }
+    Ok(client.negotiated_key_exchange_group().unwrap().name())
+}
+
+#[test]
+fn the_key_exchange_is_post_quantum_unless_the_peer_lacks_it() {
+    use aws_lc_rs::kx_group::{SECP256R1, X25519, X25519MLKEM768};
+    let dir = tempfile::tempdir().unwrap();
+    let tls = ServerTls::load_or_create(dir.path(), &sans(&["localhost"])).unwrap();
+    let (client, server) = (client_config(tls.ca_pem().as_bytes(), &[]).unwrap(), tls.server_config(&[]));
+    let chosen = |client: &Arc<ClientConfig>, server: &Arc<ServerConfig>| handshake(client.clone(), server.clone(), "localhost").unwrap();
+    assert_eq!(chosen(&client, &server), NamedGroup::X25519MLKEM768);
+    // The groups of a peer, and the result if that peer is the client or the server. The first row is Ursa 0.4.
+    for (kx_groups, as_client, as_server) in [
+        (vec![X25519, SECP256R1, X25519MLKEM768], X25519, X25519MLKEM768),
+        (vec![X25519], X25519, X25519),
+        (vec![SECP256R1], SECP256R1, SECP256R1),
+    ] {
+        let provider = Arc::new(CryptoProvider {
+            kx_groups,
+            ..aws_lc_rs::default_provider()
+        });
+        let other_client = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .dangerous()
+            .with_custom_certificate_verifier(server_verifier(tls.ca_pem().as_bytes()).unwrap())
+            .with_no_client_auth();
+        let other_server = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(tls.current.clone());
+        assert_eq!(chosen(&Arc::new(other_client), &server), as_client.name());
+        assert_eq!(chosen(&client, &Arc::new(other_server)), as_server.name());
+    }
+}
+
 /// A client must accept a third-party server whose certificate is itself the trusted CA. `openssl req -x509` creates such certificates.
 #[test]
 fn a_server_of_others_may_have_the_given_certificate_itself() {
@@ -107,19 +159,7 @@ fn a_server_of_others_may_have_the_given_certificate_itself() {
             .with_single_cert(vec![certificate.der().clone()], private)
             .unwrap();
         let client = public_client_config(Some(certificate.pem().as_bytes())).unwrap();
-        let mut client = rustls::ClientConnection::new(Arc::new(client), name.try_into().unwrap()).unwrap();
-        let mut server = rustls::ServerConnection::new(Arc::new(server)).unwrap();
-        while client.is_handshaking() || server.is_handshaking() {
-            let mut sent = Vec::new();
-            client.write_tls(&mut sent).unwrap();
-            server.read_tls(&mut sent.as_slice()).unwrap();
-            server.process_new_packets()?;
-            let mut answer = Vec::new();
-            server.write_tls(&mut answer).unwrap();
-            client.read_tls(&mut answer.as_slice()).unwrap();
-            client.process_new_packets()?;
-        }
-        Ok::<_, rustls::Error>(())
+        handshake(Arc::new(client), Arc::new(server), name).map(drop)
     };
     for version in Versions::Tls12AndTls13.list() {
         assert_eq!(shakes_hands("sso.example", version), Ok(()));

@@ -2,6 +2,7 @@
 mod early;
 mod faults;
 mod full;
+mod key_exchange;
 mod levels;
 mod membership;
 pub(super) mod misuse;
