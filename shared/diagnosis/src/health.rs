@@ -9,6 +9,7 @@ use ursa_model::{
         zone_insight::ZoneInsight,
     },
     labels,
+    service_labels::{POD_PHASE, STARTING, TERMINATING},
 };
 use ursa_state::Catalog;
 
@@ -182,9 +183,10 @@ pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now
     }
     let is_recent = now.0 < dataplane.modified.0.saturating_add(PHASE_GRACE);
     let is_connected = insight.is_some_and(|insight| insight.is_online());
-    match dataplane.label(PHASE).and_then(|phase| phase.split('.').next()) {
-        Some("starting") if is_recent && health.state == State::Offline => Health::new(State::Idle, "it is starting"),
-        Some("draining") if is_recent || is_connected => Health::new(State::Idle, "it is shutting down"),
+    let of_sidecar = dataplane.label(PHASE).and_then(|phase| phase.split('.').next());
+    match of_sidecar.or(dataplane.label(POD_PHASE)) {
+        Some(STARTING) if is_recent && health.state == State::Offline => Health::new(State::Idle, "it is starting"),
+        Some("draining" | TERMINATING) if is_recent || is_connected => Health::new(State::Idle, "it is shutting down"),
         _ => health,
     }
 }

@@ -145,6 +145,23 @@ fn an_ingress_that_is_replaced_is_no_failure_unless_it_takes_too_long_or_was_the
     }
 }
 
+#[test]
+fn a_pod_that_is_replaced_is_no_failure_unless_it_takes_too_long() {
+    let networking = json!({"address": "10.1.0.4", "inbound": [{"port": 80, "state": "NotReady"}]});
+    let failure = ["1 of 4 proxies are offline: web-1 in east"];
+    for phase in ["starting", "terminating"] {
+        let mesh = mesh();
+        mesh.proxy("web-1", labels("east", &[]), networking.clone());
+        assert_eq!(failures(&evidence(&mesh)), failure);
+        mesh.proxy("web-1", labels("east", &[("ursa.io/pod-phase", phase)]), networking.clone());
+        assert_eq!(failures(&evidence(&mesh)), [""; 0], "{phase}");
+        mesh.offline("web-1");
+        assert_eq!(failures(&evidence(&mesh)), [""; 0], "{phase}");
+        let later = Evidence::new(mesh.catalog(), None, None, Timestamp(NOW.0 + 120_000));
+        assert_eq!(failures(&later), failure);
+    }
+}
+
 /// Adds a Pod of the workload `kw` in the namespace `shop`, and the service that a headless Service creates for that Pod.
 fn add_pod(mesh: &mut Mesh, zone: &str, name: &str) {
     let own = [

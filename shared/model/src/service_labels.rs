@@ -20,6 +20,12 @@ pub const SESSION_AFFINITY: &str = "ursa.io/session-affinity";
 pub const CALLS_NOT_READY: &str = "ursa.io/calls-not-ready";
 /// The label of a Dataplane whose Pod is not ready, but has a ready inbound for a service with the label [`CALLS_NOT_READY`].
 pub const NOT_READY: &str = "ursa.io/not-ready";
+/// The label of a Dataplane whose Pod is not ready for an ordinary reason. Its value is [`STARTING`] or [`TERMINATING`].
+pub const POD_PHASE: &str = "ursa.io/pod-phase";
+/// The [`POD_PHASE`] of a Pod that the zone has never seen ready.
+pub const STARTING: &str = "starting";
+/// The [`POD_PHASE`] of a Pod that is being deleted.
+pub const TERMINATING: &str = "terminating";
 /// The prefix of the labels by which the MeshService of a Kubernetes Service without a selector selects its Dataplanes.
 pub const ENDPOINT_OF: &str = "ursa.io/endpoint-of";
 /// The labels that a MeshService takes from a machine's Dataplane.
@@ -96,9 +102,9 @@ pub fn conflict_order(service: &Resource) -> (Timestamp, Option<&str>) {
     (exported.unwrap_or(service.created), service.zone())
 }
 
-/// Whether a Dataplane's label says which Kubernetes Services call it. Only the zone sets such labels.
+/// Whether a Dataplane's label says which Kubernetes Services call it, or why none does. Only the zone sets such labels.
 pub fn is_of_endpoint(key: &str) -> bool {
-    key == NOT_READY || key.starts_with(ENDPOINT_OF)
+    key == NOT_READY || key == POD_PHASE || key.starts_with(ENDPOINT_OF)
 }
 
 /// Whether a service sends no calls to a proxy, because the proxy's inbounds are ready only for another service.

@@ -4,9 +4,9 @@
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
 use ursa_model::{
-    Kind, Labels, ResourceKey,
+    Kind, Labels, Resource, ResourceKey,
     kind::dataplane::{Dataplane, Gateway, Inbound, InboundState, NO_SERVICE_PORT, Networking, TransparentProxying},
-    service_labels::NOT_READY,
+    service_labels::{NOT_READY, POD_PHASE, STARTING, TERMINATING},
 };
 use ursa_state::View;
 use ursa_zone_world::phase::{self, Phase};
@@ -49,6 +49,16 @@ pub(super) fn inbounds(pod: &Pod, services: &[&Service], protocols: &PodProtocol
     inbounds
 }
 
+/// Returns the label [`POD_PHASE`] of a Pod, whose Dataplane is `stored`. A Pod that was ready and has failed since then gets none.
+fn pod_phase(pod: &Pod, stored: Option<&Resource>) -> Option<&'static str> {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return Some(TERMINATING);
+    }
+    // If a terminating Pod's Dataplane is still stored, this Pod has replaced it under the same name, as in a StatefulSet.
+    let was_never_ready = stored.is_none_or(|stored| stored.label(POD_PHASE).is_some());
+    (was_never_ready && !is_ready(pod)).then_some(STARTING)
+}
+
 /// Builds a Pod's Dataplane, or says why it cannot have one. Returns `None` if the Pod still lacks data, such as its IP address.
 pub(super) fn of_pod(pod: &Pod, inbounds: &Inbounds, mut labels: Labels, view: &View) -> Option<Translation> {
     let address = address(pod)?;
@@ -89,6 +99,7 @@ pub(super) fn of_pod(pod: &Pod, inbounds: &Inbounds, mut labels: Labels, view: &
     if !is_ready(pod) && networking.inbound.iter().any(Inbound::is_ready) {
         labels.insert(NOT_READY.to_owned(), "true".to_owned());
     }
+    labels.extend(pod_phase(pod, stored.map(AsRef::as_ref)).map(|phase| (POD_PHASE.to_owned(), phase.to_owned())));
     let is_alone = is_gateway(pod) && pod.annotations().contains_key(inject::PROXY_ALONE);
     networking.transparent_proxying = (!is_alone).then_some(redirection);
     let mut translation = generated::put(key, labels, &Dataplane { networking });

@@ -4,7 +4,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 use ursa_model::{
     kind::mesh_service::{MeshService, TargetPort, WithoutSidecar, is_behind},
-    service_labels::{NOT_READY, withholds},
+    service_labels::{NOT_READY, POD_PHASE, withholds},
 };
 use ursa_state::{Expect, State};
 
@@ -250,6 +250,31 @@ fn a_port_with_two_names_is_reached_by_both() {
         zone.with(&[&first, &with_ports("web-2", "10.0.0.8", 8081)])
             .contains("give the port one name")
     );
+}
+
+#[test]
+fn a_pod_that_starts_or_terminates_is_told_from_one_that_has_failed() {
+    let mut zone = Zone::new(vec![service()]);
+    let (ready, not_ready) = (pod("web-1", true), pod("web-1", false));
+    let mut deleted = ready.clone();
+    deleted.metadata.deletion_timestamp = serde_json::from_value(json!("2026-12-01T00:00:00Z")).unwrap();
+    let mut pretending = not_ready.clone();
+    pretending.labels_mut().insert(POD_PHASE.to_owned(), "starting".to_owned());
+    let mut tags = BTreeSet::new();
+    for (pod, phase) in [
+        (&not_ready, Some("starting")),
+        (&ready, None),
+        (&not_ready, None),
+        (&pretending, None),
+        (&deleted, Some("terminating")),
+        (&not_ready, Some("starting")),
+    ] {
+        zone.with(&[pod]);
+        let dataplane = zone.get(Kind::Dataplane, "web-1").unwrap();
+        assert_eq!(dataplane.label(POD_PHASE), phase);
+        tags.insert(ursa_zone_world::phase::shown(dataplane));
+    }
+    assert_eq!(tags.len(), 1, "other tags would replace the Pod's listeners");
 }
 
 #[test]
