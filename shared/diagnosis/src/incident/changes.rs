@@ -11,7 +11,10 @@ use ursa_traffic::{
     cause::{Cause, Revision},
 };
 
-use super::{Blame, effects::Suspicion};
+use super::{
+    Blame,
+    effects::{Suspicion, lacks_instances},
+};
 use crate::listed;
 
 /// Maximum number of resources that are named for one cause.
@@ -83,12 +86,13 @@ impl History<'_> {
     pub fn examine(&self, alarm: &mut Alarm, applies: impl Fn(&Resource) -> bool) -> Option<Judgement> {
         let causes = alarm.cause.take().into_iter().chain(std::mem::take(&mut alarm.others));
         let causes = causes.filter(|cause| cause.revision.after < cause.revision.revision);
-        let (mut proven, mut otherwise) = (Vec::new(), None);
+        let (mut proven, mut otherwise, lacks_instances) = (Vec::new(), None, lacks_instances(alarm, self.view));
         for cause in Vec::from_iter(causes.take(MAX_EXAMINED)) {
             let suspicion = Suspicion {
                 alarm,
                 view: self.view,
                 at: cause.at,
+                lacks_instances,
             };
             let can_cause = |edit: &Edit, after: Option<&Resource>| {
                 let before = edit.before.as_deref();

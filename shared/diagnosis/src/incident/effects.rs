@@ -4,9 +4,15 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::Value;
-use ursa_model::{Kind, Resource, duration::GoDuration};
+use ursa_model::{
+    Kind, Kri, Resource,
+    duration::GoDuration,
+    kind::mesh_service::{MeshService, ServiceState, WithoutSidecar},
+};
 use ursa_state::View;
 use ursa_traffic::{Reason, alarms::Alarm, detector};
+
+use crate::evidence::callee;
 
 /// Seconds by which the known start of an alarm can precede its first bad call.
 const START_MARGIN: u64 = 20;
@@ -18,6 +24,16 @@ const BASELINE: u64 = 3600 * 1000;
 const SELECTORS: [&str; 3] = ["/targetRef", "/matches", "/labels/"];
 /// The timeouts that apply without any MeshTimeout, in seconds.
 const BUILT_IN_TIMEOUTS: [(&str, u64); 2] = [("/requestTimeout", 15), ("/connectionTimeout", 5)];
+/// The kinds that can cut calls off, but can neither make an instance unready nor send calls to another service.
+const SPARE_INSTANCES: [Kind; 7] = [
+    Kind::MeshTLS,
+    Kind::MeshJWT,
+    Kind::MeshRateLimit,
+    Kind::MeshGlobalRateLimit,
+    Kind::MeshTimeout,
+    Kind::MeshCircuitBreaker,
+    Kind::MeshHealthCheck,
+];
 
 /// The values of a resource, each with its path. The paths have no list indexes.
 type Fields = BTreeSet<(String, String)>;
@@ -85,6 +101,29 @@ pub(super) struct Suspicion<'a> {
     pub(super) view: &'a View,
     /// When the change reached the proxies, in seconds since 1970.
     pub(super) at: u64,
+    /// The result of [`lacks_instances`] for the alarm.
+    pub(super) lacks_instances: bool,
+}
+
+/// Whether an alarm's calls fail only because their service has no ready instance, with or without a sidecar.
+pub(super) fn lacks_instances(alarm: &Alarm, view: &View) -> bool {
+    let is_called = |service: &Resource| {
+        service.display_name() == alarm.service.name && Kri::of(service).is_some_and(|kri| callee(kri) == alarm.service)
+    };
+    let is_empty = |service: &Resource| {
+        service
+            .spec::<MeshService>()
+            .is_ok_and(|spec| spec.state == ServiceState::Unavailable)
+            && WithoutSidecar::of(service).is_empty()
+    };
+    let mut services = view.list_in(Kind::MeshService, &alarm.mesh);
+    !shows(alarm, |reason| reason != Reason::NoEndpoint) && services.any(|service| is_called(service) && is_empty(service))
+}
+
+/// Whether a tenth of an alarm's bad calls ended in this way. Also true if the proxies do not report how calls end.
+fn shows(alarm: &Alarm, is_wanted: impl Fn(Reason) -> bool) -> bool {
+    let is_own = |reason: Reason| reason.is_refusal() == (alarm.what == detector::Kind::Refused);
+    alarm.counts.calls_with(|reason| is_own(reason) && is_wanted(reason)) * 10 >= alarm.counts.calls_with(is_own)
 }
 
 impl Suspicion<'_> {
@@ -95,7 +134,7 @@ impl Suspicion<'_> {
         };
         let service = &self.alarm.service;
         let is_own_mesh = [resource.mesh(), resource.name()][usize::from(resource.kind() == Kind::Mesh)] == self.alarm.mesh;
-        if !is_own_mesh {
+        if !is_own_mesh || self.lacks_instances && SPARE_INSTANCES.contains(&resource.kind()) {
             return false;
         }
         if self.alarm.what == detector::Kind::Slow {
@@ -147,11 +186,8 @@ impl Suspicion<'_> {
         }
     }
 
-    /// Whether a tenth of the alarm's bad calls ended in this way. Also true if the proxies do not report how calls end.
     fn shows(&self, is_wanted: impl Fn(Reason) -> bool) -> bool {
-        let is_own = |reason: Reason| reason.is_refusal() == (self.alarm.what == detector::Kind::Refused);
-        let counts = &self.alarm.counts;
-        counts.calls_with(|reason| is_own(reason) && is_wanted(reason)) * 10 >= counts.calls_with(is_own)
+        shows(self.alarm, is_wanted)
     }
 
     /// Whether the change made a timeout so short that it could expire before the alarm began.

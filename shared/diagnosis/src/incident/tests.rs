@@ -155,6 +155,35 @@ fn a_change_is_blamed_only_if_it_can_cause_such_calls() {
 }
 
 #[test]
+fn a_policy_is_not_blamed_for_a_service_without_instances() {
+    for (state, status, is_blamed) in [
+        ("Available", None, true),
+        ("Unavailable", None, false),
+        ("Unavailable", Some(json!({"withoutSidecar": {"refused": 1}})), true),
+    ] {
+        let mut mesh = Mesh::new();
+        let key = ResourceKey::new(Type::MeshService, "default", "backend-east").unwrap();
+        let service = mesh.catalog().get(&key).unwrap();
+        let (mut labels, mut spec) = (service.labels.clone(), service.spec.to_value());
+        labels.insert("kuma.io/managed-by".to_owned(), "k8s-controller".to_owned());
+        spec["state"] = json!(state);
+        mesh.apply(Op::Put(ursa_state::Put {
+            key,
+            labels,
+            spec,
+            status,
+            owner: None,
+            expect: Default::default(),
+        }));
+        mesh.store(Type::MeshTLS, "x", Labels::new(), inbound(json!({"mode": "Permissive"})).unwrap());
+        let unchanged = revision(&mesh);
+        mesh.delete(Type::MeshTLS, "x");
+        let found = incident(&mesh, unchanged, Reason::NoEndpoint);
+        assert_eq!(found.blame == Blame::Change, is_blamed, "{state}: {}", found.reason);
+    }
+}
+
+#[test]
 fn the_harmful_change_is_found_among_harmless_ones_for_as_long_as_it_is_in_effect() {
     let mut mesh = Mesh::new();
     let unchanged = revision(&mesh);
