@@ -320,8 +320,14 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedNa
     let all = || state.picture.destinations.iter();
     // A name such as `backend.svc.mesh.local` resolves only in the service's own zone. If another zone has the service, suggest its host name.
     let first = host.split('.').next().unwrap_or_default();
-    let elsewhere = all().find(|d| d.resource().display_name() == first);
-    if let Some(other) = elsewhere {
+    let namesakes = || all().filter(|d| d.resource().display_name() == first);
+    // A Pod may call a Service that is not in the mesh, while another namespace of its cluster has a service of that name.
+    let is_cluster_name = is_pod(caller) && !host.ends_with(".mesh.local");
+    let is_neighbour = |d: &&Destination| is_cluster_name && state.zone(d.resource()) == state.zone(&caller.resource);
+    let neighbour = namesakes()
+        .filter(is_neighbour)
+        .find_map(|d| d.resource().label(labels::K8S_NAMESPACE));
+    if let (Some(other), None) = (namesakes().next(), neighbour) {
         let names = hostnames(state, caller, other);
         if let Some(name) = names.first() {
             let advice = format!("Call {name}: that is {}", title(state, other));
@@ -331,11 +337,15 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedNa
     let names: BTreeSet<&str> = all().map(|destination| destination.resource().display_name()).collect();
     let names: Vec<&str> = names.into_iter().collect();
     let near = nearest(first, &names);
-    if is_pod(caller) && !host.ends_with(".mesh.local") {
+    if is_cluster_name {
         let message = format!("{host:?} is no service of the mesh, so Ursa cannot follow the call");
+        let near = neighbour
+            .map(|namespace| format!("{first}.{namespace}"))
+            .or(near.map(str::to_owned));
         let guess = near.map(|near| format!("Did you mean {near}? ")).unwrap_or_default();
         let advice = "If it is a Service of type ExternalName, ask about the name that it stands for. MeshPassthrough decides about a \
-            Service without sidecars or with the annotation `kuma.io/ignore`, and about a server outside of the cluster";
+            Service without sidecars or with the annotation `kuma.io/ignore`, and about a server outside of the cluster. \
+            `kubectl describe service` shows the event ServiceDiffers if the mesh changes its calls";
         return Finding::unknown(Step::Name, message, guess + advice);
     }
     let advice = match near {

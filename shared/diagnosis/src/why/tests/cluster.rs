@@ -60,3 +60,15 @@ fn a_pod_of_a_headless_service_is_found_by_its_names_and_its_address() {
     // A Service outside of the mesh may have this name.
     assert_eq!(mesh.why("client", "db-0.db.bank").answer().outcome, Outcome::Unknown);
 }
+
+#[test]
+fn a_service_outside_of_the_mesh_is_not_taken_for_its_namesake_in_another_namespace() {
+    let mesh = cluster(&[("kuma.io/display-name", "web")], json!({}));
+    let explanation = mesh.why("client", "http://web.bank");
+    assert_eq!(explanation.answer().outcome, Outcome::Unknown);
+    let advice = &step(&explanation, Step::Name).advice;
+    assert!(
+        advice.starts_with("Did you mean web.shop?") && advice.contains("ServiceDiffers"),
+        "{advice}"
+    );
+}
