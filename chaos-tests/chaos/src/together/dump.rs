@@ -10,16 +10,18 @@ use super::model::{list, text};
 
 /// The type under which a dump has the endpoints of a cluster.
 pub const ENDPOINTS: &str = "Endpoints";
+const LISTENER: &str = "Listener";
+const ROUTES: &str = "RouteConfiguration";
 /// The type of the network filters that travel apart from their listener.
 const FILTER: &str = "TypedExtensionConfig";
 /// The fields that follow measured round trips or health, and not policies.
 const MEASURED: [&str; 3] = ["connect_timeout", "connection_keepalive", "health_status"];
 /// For each type of resource: its list in Envoy's config dump, and the JSON pointer to the resource in an item of that list.
 const PARTS: [(&str, &str, &str); 5] = [
-    ("Listener", "dynamic_listeners", "/active_state/listener"),
+    (LISTENER, "dynamic_listeners", "/active_state/listener"),
     (FILTER, "ecds_filters", "/ecds_filter"),
     ("Cluster", "dynamic_active_clusters", "/cluster"),
-    ("RouteConfiguration", "dynamic_route_configs", "/route_config"),
+    (ROUTES, "dynamic_route_configs", "/route_config"),
     (ENDPOINTS, "dynamic_endpoint_configs", "/endpoint_config"),
 ];
 
@@ -48,11 +50,19 @@ impl Dump {
                 }
             }
         }
-        // Envoy also lists the filters of replaced chains, until their drain time ends.
-        let listeners = resources.iter().filter(|((kind, _), _)| kind == "Listener");
-        let active: String = listeners.map(|(_, listener)| listener.to_string()).collect();
-        resources.retain(|(kind, name), _| kind != FILTER || active.contains(&format!("\"{name}\"")));
-        Ok(Self(resources))
+        // Envoy also lists the filters and routes of replaced chains, until their drain time ends.
+        let mut dump = Self(resources);
+        dump.keep_named(FILTER, &[LISTENER], "name");
+        dump.keep_named(ROUTES, &[LISTENER, FILTER], "route_config_name");
+        Ok(dump)
+    }
+
+    /// Removes each resource of type `kind`, unless a resource of one of the types `users` has its name in `field`.
+    fn keep_named(&mut self, kind: &str, users: &[&str], field: &str) {
+        let users = self.0.iter().filter(|((own, _), _)| users.contains(&own.as_str()));
+        let text: String = users.map(|(_, user)| user.to_string()).collect();
+        self.0
+            .retain(|(own, name), _| own != kind || text.contains(&format!("\"{field}\":\"{name}\"")));
     }
 
     /// Returns the resources that only one of the dumps has, or that differ.
