@@ -71,6 +71,8 @@ const ROLLBACK_STEPS: usize = 12;
 const PLAN_PROXIES: usize = 2;
 /// The bake time of a rollout that only commands move.
 const LONG_BAKE_SECONDS: u64 = 43_200;
+/// A wave that changes no proxy is skipped within this time: `PROXIES_KNOWN` and `LONGEST_PAUSE` in `shared/rollout/src/supervisor.rs`.
+const SKIPPED_WITHIN: Duration = Duration::from_secs(9);
 /// How long the load runs before a rollout with gates, to give the gates a baseline.
 const BASELINE: Duration = Duration::from_secs(5);
 /// `ursactl check` must have no warning this long after the last disturbance. Alarms look at the calls of the last minutes.
@@ -327,16 +329,36 @@ impl Tester {
             let flags = format!("--bake {LONG_BAKE_SECONDS}s --ignore failed,refused,slow,volume,proxies");
             self.start_rollout(changes, waves, &flags).await?;
         }
-        if let Some(OpenRollout { name, .. }) = &self.rollout {
-            // A wave that changes no proxy passes by itself, once its zone has reported that.
-            let rests = async || {
-                let progress = self.mesh.get(&format!("{ROLLOUTS}/{name}/_progress")).await?;
-                let bakes = progress["secondsLeft"].as_u64().is_some_and(|left| left < LONG_BAKE_SECONDS - 1);
-                Ok(Poll::when(bakes || progress["phase"] != "Running", (), || progress.to_string()))
-            };
-            wait_through("the rollout rests in a wave", patience::deadline(), POLL, rests).await?;
-        }
+        self.let_wave_bake(1).await?;
         self.judge(watch, Promise::KeepsCalls).await
+    }
+
+    /// Waits until a wave of the open rollout has baked for more than `seconds`, or the rollout no longer runs.
+    async fn let_wave_bake(&self, seconds: u64) -> anyhow::Result<()> {
+        let Some(OpenRollout { name, .. }) = &self.rollout else {
+            return Ok(());
+        };
+        let has_baked = async || {
+            let progress = self.mesh.get(&format!("{ROLLOUTS}/{name}/_progress")).await?;
+            let bakes = progress["secondsLeft"]
+                .as_u64()
+                .is_some_and(|left| left < LONG_BAKE_SECONDS - seconds);
+            Ok(Poll::when(bakes || progress["phase"] != "Running", (), || progress.to_string()))
+        };
+        wait_through("a wave of the rollout bakes", patience::deadline(), POLL, has_baked).await?;
+        Ok(())
+    }
+
+    /// Waits until the open rollout has skipped its empty waves. Call it before zones lose the global control plane, because the model cannot
+    /// find out afterwards which wave they had.
+    async fn let_rollout_rest(&mut self) -> anyhow::Result<()> {
+        if self.rollout.is_some() {
+            // The previous step may just have left the wave without a proxy.
+            pause_until(Instant::now() + SKIPPED_WITHIN).await;
+            self.let_wave_bake(SKIPPED_WITHIN.as_secs()).await?;
+        }
+        self.settle().await?;
+        self.follow().await
     }
 
     /// Starts the rollout of one change. A policy that is stored already starts none.
@@ -450,6 +472,7 @@ impl Tester {
     }
 
     async fn cut_sync(&mut self) -> anyhow::Result<()> {
+        self.let_rollout_rest().await?;
         let (watch, zone) = (self.watch(|_| true).await, pick(&mut self.rng, &ZONES));
         println!("  cut the link from {zone} to the global control plane");
         self.mesh.sync_links[zone].set(LinkFaults::CUT);
@@ -490,6 +513,7 @@ impl Tester {
     }
 
     async fn restore(&mut self) -> anyhow::Result<()> {
+        self.let_rollout_rest().await?;
         let watch = self.watch(|_| true).await;
         println!("  restore the global control plane");
         let mut keeping = BTreeSet::new();
