@@ -22,6 +22,8 @@ const MAX_MASKED_SHARE: f64 = 0.8;
 const BASELINE: u64 = 3600 * 1000;
 /// The fields that say to what a policy applies. If one changes, all of the policy is new to some calls, and gone for others.
 const SELECTORS: [&str; 3] = ["/targetRef", "/matches", "/labels/"];
+/// The filter of a MeshHTTPRoute that edits the request's headers.
+const REQUEST_HEADERS: &str = "/requestHeaderModifier";
 /// The timeouts that apply without any MeshTimeout, in seconds.
 const BUILT_IN_TIMEOUTS: [(&str, u64); 2] = [("/requestTimeout", 15), ("/connectionTimeout", 5)];
 /// The kinds that can cut calls off, but can neither make an instance unready nor send calls to another service.
@@ -88,6 +90,12 @@ impl Difference {
     fn touches(&self, field: &str) -> bool {
         has(&self.added, field) || has(&self.removed, field)
     }
+
+    /// Whether the change of a MeshHTTPRoute does more than match requests and edit their headers.
+    fn steers(&self) -> bool {
+        let is_action = |path: &str| path.contains("/default/") && !path.contains("HeaderModifier") && !path.ends_with("/filters/type");
+        self.added.iter().chain(&self.removed).any(|(path, _)| is_action(path))
+    }
 }
 
 fn has(fields: &Fields, field: &str) -> bool {
@@ -144,8 +152,20 @@ impl Suspicion<'_> {
         let is_called = before.is_some() && resource.display_name() == service.name;
         let has_tls_failures = self.alarm.counts.tls_failures > 0;
         let is_partial = self.alarm.what == detector::Kind::Failed && self.alarm.share < MAX_MASKED_SHARE;
+        // The calls worked just before this resource was created, and its deletion has only restored that state.
+        let is_brief = after.is_none() && resource.created.0 / 1000 + START_MARGIN >= self.alarm.since;
         let Difference { added, removed, now } = &difference;
         match resource.kind() {
+            Kind::MeshHTTPRoute | Kind::MeshTCPRoute | Kind::MeshGateway | Kind::MeshProxyPatch if is_brief => false,
+            Kind::MeshHTTPRoute if !difference.steers() => {
+                // Such a route may leave a path without a rule, or take a header away that the application needs.
+                let takes_header = has(removed, REQUEST_HEADERS)
+                    || ["/set", "/remove"]
+                        .iter()
+                        .any(|verb| has(added, &format!("{REQUEST_HEADERS}{verb}")));
+                self.shows(|reason| reason.is_refusal() || matches!(reason, Reason::NoRoute | Reason::GrpcStatus(12)))
+                    || takes_header && self.shows(|reason| matches!(reason, Reason::Status(_) | Reason::GrpcStatus(_)))
+            }
             Kind::MeshHTTPRoute | Kind::MeshTCPRoute | Kind::MeshGateway | Kind::MeshProxyPatch => true,
             Kind::MeshLoadBalancingStrategy => difference.touches("/localityAwareness"),
             Kind::MeshTrafficPermission => {
@@ -227,7 +247,8 @@ impl Suspicion<'_> {
 fn slows(kind: Kind, difference: &Difference) -> bool {
     let added = &difference.added;
     match kind {
-        Kind::MeshHTTPRoute | Kind::MeshTCPRoute | Kind::MeshGateway | Kind::MeshProxyPatch => true,
+        Kind::MeshHTTPRoute => difference.steers(),
+        Kind::MeshTCPRoute | Kind::MeshGateway | Kind::MeshProxyPatch => true,
         Kind::MeshLoadBalancingStrategy | Kind::MeshExternalService => true,
         Kind::MeshFaultInjection => has(added, "/delay") || has(added, "/responseBandwidth"),
         Kind::MeshTrafficPermission => has(added, "/externalAuth"),

@@ -99,6 +99,29 @@ fn timeout(field: &str, time: &str) -> Option<Value> {
     outbound(json!({"http": {field: time}}))
 }
 
+fn route(default: Value) -> Option<Value> {
+    let target = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend"}});
+    let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": default});
+    Some(json!({"to": [{"targetRef": target, "rules": [rule]}]}))
+}
+
+fn steering() -> Option<Value> {
+    route(json!({"backendRefs": [{"kind": "MeshService", "labels": {"kuma.io/display-name": "backend"}, "port": 8080}]}))
+}
+
+#[test]
+fn the_deletion_of_a_route_is_blamed_only_if_the_route_is_older_than_the_failures() {
+    let mut mesh = Mesh::new();
+    mesh.store(Type::MeshHTTPRoute, "x", Labels::new(), steering().unwrap());
+    let unchanged = revision(&mesh);
+    mesh.delete(Type::MeshHTTPRoute, "x");
+    for (later, blame) in [(0, Blame::Application), (50, Blame::Change)] {
+        let mut evidence = outage(&mesh, unchanged, Kind::Failed, ERROR);
+        findings(&mut evidence).edges[0].troubles[0].since += later;
+        assert_eq!(of(&evidence).alarms[0].blame, blame, "the failures began {later} s later");
+    }
+}
+
 #[test]
 fn a_change_is_blamed_only_if_it_can_cause_such_calls() {
     let (request, idle) = (|time| timeout("requestTimeout", time), |time| timeout("streamIdleTimeout", time));
@@ -109,7 +132,19 @@ fn a_change_is_blamed_only_if_it_can_cause_such_calls() {
     of_others["targetRef"] = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "other"}});
     let mut of_caller = of_others.clone();
     of_caller["targetRef"]["labels"]["kuma.io/workload"] = json!("frontend");
+    let headers = |edit: Value| route(json!({"filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": edit}]}));
+    let (adds, removes) = (
+        headers(json!({"add": [{"name": "team", "value": "a"}]})),
+        headers(json!({"remove": ["team"]})),
+    );
     for (kind, before, after, reason, is_blamed) in [
+        (Type::MeshHTTPRoute, None, steering(), Reason::Timeout, true),
+        (Type::MeshHTTPRoute, None, adds.clone(), Reason::Timeout, false),
+        (Type::MeshHTTPRoute, None, adds.clone(), Reason::GrpcStatus(13), false),
+        (Type::MeshHTTPRoute, None, adds.clone(), Reason::Status(404), true),
+        (Type::MeshHTTPRoute, steering(), adds, Reason::Timeout, true),
+        (Type::MeshHTTPRoute, None, removes.clone(), ERROR, true),
+        (Type::MeshHTTPRoute, None, removes, Reason::Timeout, false),
         (Type::MeshTimeout, None, request("400ms"), Reason::Timeout, true),
         (Type::MeshTimeout, request("5s"), request("400ms"), Reason::Timeout, true),
         (Type::MeshTimeout, request("1m"), None, Reason::Timeout, true),
@@ -163,7 +198,7 @@ fn a_policy_is_not_blamed_for_a_service_without_instances() {
     ] {
         let mut mesh = Mesh::new();
         let key = ResourceKey::new(Type::MeshService, "default", "backend-east").unwrap();
-        let service = mesh.catalog().get(&key).unwrap();
+        let service = mesh.catalog().get(&key).cloned().unwrap();
         let (mut labels, mut spec) = (service.labels.clone(), service.spec.to_value());
         labels.insert("kuma.io/managed-by".to_owned(), "k8s-controller".to_owned());
         spec["state"] = json!(state);
