@@ -238,6 +238,8 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
     for (path, wanted) in [
         ("/held-removals/east/confirm?kind=Mesh", 404),
         ("/held-removals/east/confirm?kind=Nonsense", 400),
+        ("/held-removals/east/confirm?kind=", 400),
+        ("/held-removals/east/confirm?kind=Mesh&kind=Dataplane", 400),
         ("/held-removals/nowhere/confirm", 404),
         ("/held-removals/nowhere/keep", 404),
     ] {

@@ -229,9 +229,6 @@ async fn list(pending: PendingDeletions, _: Call) -> Answer<DeletionList> {
 
 async fn confirm(pending: PendingDeletions, call: Call) -> Answer<DeletionResult> {
     let (peer, kind) = (call.param("peer"), call.query.first("kind"));
-    if call.query.all("kind").count() > 1 {
-        return Err(Error::bad_request("give `kind` once, or leave it out to confirm all kinds"));
-    }
     if parse_kind(kind).is_none() {
         return Err(Error::bad_request(format_args!("there is no kind {kind:?}")));
     }

@@ -51,12 +51,13 @@ fn mount(shared: &Arc<Shared>, routes: Vec<Route>) -> Router {
 async fn serve(shared: Arc<Shared>, route: Arc<Route>, request: Request) -> RawAnswer {
     let (operation, (parts, body)) = (&route.operation, request.into_parts());
     let mut call = Call::new(shared, operation, parts).await?;
-    if operation.lenient && !operation.method.is_safe() {
-        parameters::refuse_dry_run(&call.query)?;
-    }
+    let known = Vec::from_iter(operation.parameters().map(|known| known.name));
     match operation.lenient {
         true => parameters::check(&call.query, &call.shared.lenient_parameters, true)?,
-        false => parameters::check(&call.query, &Vec::from_iter(operation.parameters().map(|known| known.name)), false)?,
+        false => parameters::check(&call.query, &known, false)?,
+    }
+    if !operation.method.is_safe() {
+        parameters::check_write(&call.query, &known)?;
     }
     if !matches!(operation.right, Right::WriteKind(_)) {
         call.refresh().await?;

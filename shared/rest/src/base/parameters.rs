@@ -11,10 +11,17 @@ pub struct Parameter {
     /// The value's type in JSON Schema.
     pub(crate) kind: &'static str,
     pub(crate) about: &'static str,
+    /// Whether the handler refuses a request without this parameter.
+    pub(crate) required: bool,
 }
 
 pub(crate) const fn typed(name: &'static str, kind: &'static str, about: &'static str) -> Parameter {
-    Parameter { name, kind, about }
+    Parameter {
+        name,
+        kind,
+        about,
+        required: false,
+    }
 }
 
 /// Declares a parameter whose value is a text.
@@ -43,16 +50,30 @@ pub(crate) const WAIT_FOR_PROXIES: Parameter = text("waitForProxies", "Wait at m
 pub(crate) const FORCE: Parameter = flag("force", "Write even if a cluster owns the resource, and abort its rollout");
 pub(crate) const DRY_RUN: Parameter = flag("dryRun", "Only show what would change");
 
-/// Rejects a request for a dry run, in any spelling. Call it for a lenient route that writes, which would otherwise make the change.
-pub(crate) fn refuse_dry_run(query: &Query) -> Result<(), Error> {
-    let asks =
-        |name: &&str| name.replace(['-', '_'], "").eq_ignore_ascii_case(DRY_RUN.name) && query.all(name).any(|value| value != "false");
-    match query.names().find(asks) {
-        Some(name) => Err(Error::bad_request(format_args!(
-            "this route has no {name:?}, and nothing was changed; preview changes of resources with POST /changesets?dryRun=true"
-        ))),
-        None => Ok(()),
+/// The parameters that turn a write into a preview, or give it a condition.
+const SAFEGUARDS: [&str; 3] = [DRY_RUN.name, "plan", "unchangedSince"];
+/// The parameters that limit a write to some resources.
+const LIMITERS: [&str; 3] = [ZONE.name, TYPE.name, "kind"];
+
+/// Rejects a write that would change more than its caller meant. That is so if it asks for a preview or a condition, in any spelling, that
+/// is not among the `known` parameters of its route. It is also so if such a parameter is empty, as an unset shell variable leaves it.
+pub(crate) fn check_write(query: &Query, known: &[&str]) -> Result<(), Error> {
+    for name in query.names() {
+        let spelling = name.replace(['-', '_'], "");
+        let is_safeguard = SAFEGUARDS.iter().any(|safeguard| spelling.eq_ignore_ascii_case(safeguard));
+        if !known.contains(&name) {
+            if is_safeguard && query.all(name).any(|value| value != "false") {
+                return Err(Error::bad_request(format_args!(
+                    "this route has no {name:?}, and nothing was changed; preview changes of resources with POST /changesets?dryRun=true"
+                )));
+            }
+        } else if (is_safeguard || LIMITERS.contains(&name)) && (query.first(name).is_empty() || query.all(name).count() > 1) {
+            return Err(Error::bad_request(format_args!(
+                "give {name:?} once and with a value, or leave it out; nothing was changed"
+            )));
+        }
     }
+    Ok(())
 }
 
 /// Rejects a parameter that is not `known`. A `lenient` check rejects it only if its name resembles a known one.

@@ -55,10 +55,12 @@ pub(super) fn routes() -> Vec<Route> {
 #[serde(default, rename_all = "camelCase")]
 struct DataplaneTokenRequest {
     name: String,
+    /// The proxy's mesh. It must be given.
     mesh: String,
     tags: BTreeMap<String, Vec<String>>,
     r#type: String,
     workload: String,
+    /// The token's lifetime, such as `720h`. The default is ten years.
     valid_for: String,
 }
 
@@ -113,8 +115,10 @@ fn without_type(proxy_type: &str) -> &'static str {
 #[derive(Default, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 struct ZoneTokenRequest {
+    /// The zone's name. It must be given.
     zone: String,
     scope: Vec<String>,
+    /// The token's lifetime, such as `720h`. The default is ten years.
     valid_for: String,
 }
 
@@ -140,8 +144,10 @@ async fn zone(call: Call, body: Input<ZoneTokenRequest>) -> RawAnswer {
 #[derive(Default, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 struct UserTokenRequest {
+    /// The user's name. It must be given.
     name: String,
     groups: Vec<String>,
+    /// The token's lifetime, such as `24h`. It must be given.
     valid_for: String,
 }
 

@@ -182,10 +182,17 @@ fn id(operation: &Operation) -> String {
     words.fold(method.to_lowercase(), |id, (first, rest)| id + &first.to_uppercase() + rest)
 }
 
-fn parameter(Parameter { name, kind, about }: &Parameter) -> Value {
+fn parameter(
+    Parameter {
+        name,
+        kind,
+        about,
+        required,
+    }: &Parameter,
+) -> Value {
     if *kind == "object" {
         let schema = json!({"type": "object", "additionalProperties": {"type": "string"}});
         return json!({"name": name, "in": "query", "style": "deepObject", "explode": true, "description": about, "schema": schema});
     }
-    json!({"name": name, "in": "query", "description": about, "schema": {"type": kind}})
+    json!({"name": name, "in": "query", "description": about, "required": required, "schema": {"type": kind}})
 }

@@ -14,10 +14,11 @@ use crate::routing::{Call, Route};
 
 pub(super) fn routes() -> Vec<Route> {
     let from = parameters::text("from", "After this revision or time");
+    let required_from = parameters::Parameter { required: true, ..from };
     let to = parameters::text("to", "Up to this revision or time");
     routes! { [tag: "Changes", condition: "Only administrators see changes of secrets, and who made a change."]
-        /// What differs between two revisions; `from` must be given
-        GET "/_changes" => changes, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE, OFFSET];
+        /// What differs between two revisions
+        GET "/_changes" => changes, Reader, query: [required_from, to, TYPE, MESH, NAME, HISTORY, SIZE, OFFSET];
         /// Who changed what
         GET "/_history" => log, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE];
     }

@@ -5,6 +5,8 @@ use super::{
     *,
 };
 
+const REMOVAL: &str = r#"{"delete": [{"type": "Mesh", "name": "default"}]}"#;
+
 #[tokio::test]
 async fn a_misspelt_parameter_is_refused_with_the_nearest_one() {
     let server = Server::global().await;
@@ -17,6 +19,13 @@ async fn a_misspelt_parameter_is_refused_with_the_nearest_one() {
         "a removal that would not wait", As::Admin, "DELETE", "/meshes/default?waits=5s", "", "" => 400, BAD, r#"did you mean \"wait\""#;
         "a removal that would be carried out", As::Admin, "DELETE", "/meshes/default?dryRun=true", "", "" => 400, BAD, "nothing was changed";
         "a write that would be carried out", As::Admin, "PUT", &format!("{MTP}?dry-run"), json, body() => 400, BAD, "nothing was changed";
+        "a removal with a plan", As::Admin, "DELETE", "/meshes/default?plan=true", "", "" => 400, BAD, "nothing was changed";
+        "a write with a condition", As::Admin, "PUT", &format!("{MTP}?unchangedSince=1"), json, body() => 400, BAD, "nothing was changed";
+        "a dry run without a value", As::Admin, "POST", "/changesets?dryRun", json, REMOVAL => 400, BAD, "once and with a value";
+        "two dry runs", As::Admin, "POST", "/changesets?dryRun=false&dryRun=true", json, REMOVAL => 400, BAD, "once and with a value";
+        "a plan without its hash", As::Admin, "POST", "/changesets?plan=", json, REMOVAL => 400, BAD, "once and with a value";
+        "a condition without a revision", As::Admin, "POST", "/changesets?unchangedSince=", json, REMOVAL => 400, BAD, "once and with a value";
+        "deletions in all zones", As::Admin, "POST", "/zones/_held/_confirm?zone=", json, "{}" => 400, BAD, "once and with a value";
         "a rollback that would be carried out", As::Admin, "POST", "/_rollback?dryRun=true", json, r#"{"to":1}"# => 400, BAD, r#"\"dryRun\", known here are: wait"#;
     }
     gets! { table;
