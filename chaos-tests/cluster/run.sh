@@ -6,7 +6,7 @@
 # In:    kubectl, helm, and a route to the addresses of Services (ClusterIP), as on a node.
 #        The cluster has the images IMAGE (localhost/ursa:VERSION) and SIDECAR (localhost/ursa-proxy:VERSION), and gets SHELL_IMAGE (busybox:1).
 #        VALUES and ZONE_VALUES are more arguments of helm, for the global's chart and the zone's.
-#        STOP_API and START_API, if given, are commands that freeze the API server and let it go on.
+#        STOP_API and START_API, if given, are commands that freeze the API server and let it go on. START_NODE starts a node that a test has killed.
 #        TEST="one two" runs the tests whose names contain one of these words. Those of a module `nightly` run only if a word contains `nightly`.
 #        KEEP=1 leaves the installation, and the namespaces of failed tests. The next run takes that installation if its BUILD_ID is the same.
 # Out:   a line for each test; last line `N passed, N failed`. Exit 0 if nothing failed, and 2 if the cluster has another mesh.
@@ -58,6 +58,8 @@ mapfile -t alone < <(grep disruptive:: <<<"$names")
 step refuse_another_mesh || exit 2
 finish() {
   ${START_API:-true} || true
+  # The Pods of a dead node never end, so their namespaces could not be removed.
+  sh -c "${START_NODE:-true}" || true
   [ "${KEEP:-}" ] || step remove
 }
 trap finish EXIT

@@ -69,15 +69,15 @@ sysctl -qw net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=1
 [ ! "$DUAL_STACK" ] || sysctl -qw net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0 net.bridge.bridge-nf-call-ip6tables=1
 
 # route_to NODE: Pods of both nodes reach each other by their own addresses. The neighbour entries are permanent, so that a dead node gives no error,
-# as in a cloud: packets to it just vanish.
+# as in a cloud: packets to it just vanish. A node that starts again may have learnt an entry already, from packets that were sent to it.
 route_to() (
   cluster "$1"
   echo "$NODE_IP $NAME" >>/etc/hosts
-  ip neighbour add "$NODE_IP" lladdr "$NODE_MAC" dev eth0
+  ip neighbour replace "$NODE_IP" lladdr "$NODE_MAC" dev eth0
   ip route add "$POD_CIDR" via "$NODE_IP"
   iptables -t nat -A POSTROUTING -d "$POD_CIDR" -j ACCEPT   # before the bridge plugin's rules, which masquerade
   [ "$DUAL_STACK" ] || exit 0
-  ip neighbour add "$NODE_IP6" lladdr "$NODE_MAC" dev eth0
+  ip neighbour replace "$NODE_IP6" lladdr "$NODE_MAC" dev eth0
   ip route add "$POD_CIDR6" via "$NODE_IP6"
   ip6tables -t nat -A POSTROUTING -d "$POD_CIDR6" -j ACCEPT
 )

@@ -155,7 +155,11 @@ async fn spread(system: &Namespace<'_>) {
     }
     let active = active_pod(system).await;
     if !is_on_second_node(&active) {
+        // Keep the Pod's replacement pending. It would otherwise start during the `preStop`, and could get the Lease.
+        system.kubectl("cordon -l kubernetes.io/hostname").run().await;
         system.kubectl("delete pod").arg(active.name_any()).run().await;
+        active_pod(system).await;
+        system.kubectl("uncordon -l kubernetes.io/hostname").run().await;
     }
     let pods = two_ready(system, CONTROL_PLANE).await;
     assert!(is_on_second_node(&active_pod(system).await), "the standby Pod has not taken over");
