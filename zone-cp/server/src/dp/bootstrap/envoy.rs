@@ -132,7 +132,9 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     };
     let endpoint = |host: &String| json!({"endpoint": {"address": {"socket_address": {"address": host, "port_value": port}}}});
     let http2 = match hosts {
-        [_] => json!({}),
+        // TCP keep-alive misses a vanished peer while sent data is unacknowledged, and Linux then retransmits for 15 minutes (`tcp_retries2` in
+        // tcp(7)). With pings, Envoy reconnects before its lease expires at the Pod or node that has taken over the address.
+        [_] => json!({"connection_keepalive": {"interval": "10s", "timeout": "20s"}}),
         // If the control plane has several nodes, send frequent keepalives, so that Envoy soon detects a failed node and connects to
         // another.
         _ => json!({"connection_keepalive": {"interval": "1s", "timeout": "2s"}}),
@@ -321,4 +323,23 @@ fn calls_few(view: &View, registered: &Registered) -> bool {
         Some(None) => view.list(Kind::MeshService).take(FEW + 1).count(),
     };
     networking.outbound.len() + by_name <= FEW
+}
+
+#[cfg(test)]
+mod tests {
+    use ursa_model::duration::GoDuration;
+
+    use super::*;
+    use crate::leases::LEASE;
+
+    #[test]
+    fn envoy_gives_up_a_silent_control_plane_well_before_its_lease_expires() {
+        for hosts in [&["ursa-zone-cp.ursa-system.svc"][..], &["192.0.2.1", "192.0.2.2"]] {
+            let cluster = ads_cluster(&Vec::from_iter(hosts.iter().map(ToString::to_string)), 5678, "V4_ONLY", Value::Null);
+            let protocol = &cluster["typed_extension_protocol_options"]["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"];
+            let pings = &protocol["explicit_http_config"]["http2_protocol_options"]["connection_keepalive"];
+            let time = |field: &str| pings[field].as_str().expect("it sends pings").parse::<GoDuration>().unwrap().0;
+            assert!(time("interval") + time("timeout") <= LEASE / 2, "{hosts:?}");
+        }
+    }
 }
