@@ -4,13 +4,24 @@ use serde::{Deserialize, Serialize, Serializer, de::DeserializeOwned, ser::Seria
 use serde_json::{Map, Value};
 use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::{Error, Result};
-use ursa_model::Labels;
 pub(crate) use ursa_model::labels::{DISPLAY_NAME, K8S_NAMESPACE as NAMESPACE, WORKLOAD, ZONE};
+use ursa_model::{Labels, labels};
 
 /// Fields that the control plane adds to a resource. The control plane ignores these fields when a client writes them.
 const ADDED: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
-/// Prefix of the labels that a control plane computes.
-const OWN_LABELS: &str = "kuma.io/";
+/// Labels that a control plane adds to a resource that is written without them. Users choose all others, such as `kuma.io/effect`.
+/// Source: Kuma, `pkg/core/resources/labels/compute.go`.
+const COMPUTED_LABELS: [&str; 9] = [
+    DISPLAY_NAME,
+    labels::MESH,
+    labels::ORIGIN,
+    ZONE,
+    labels::ENV,
+    labels::POLICY_ROLE,
+    labels::PROXY_TYPE,
+    labels::LISTENER_ZONE_INGRESS,
+    labels::LISTENER_ZONE_EGRESS,
+];
 /// Keys that are printed first, and keys that are printed last.
 const FIRST: [&str; 4] = ["type", "mesh", "name", "labels"];
 const LAST: [&str; 2] = ["spec", "status"];
@@ -62,7 +73,7 @@ pub(crate) fn display_name(resource: &Value) -> &str {
     }
 }
 
-/// Returns the resource as a user would write it, without the fields that the control plane adds. Labels that begin with `kuma.io/` are
+/// Returns the resource as a user would write it, without the fields that the control plane adds. The labels that it computes are
 /// removed too, unless the resource passed as `beside` also has them.
 pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
     let mut resource = resource.clone();
@@ -72,7 +83,7 @@ pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
     }
     if let Some(labels) = map.get_mut("labels").and_then(Value::as_object_mut) {
         let wanted = beside.and_then(|beside| beside.get("labels")).and_then(Value::as_object);
-        labels.retain(|name, _| !name.starts_with(OWN_LABELS) || wanted.is_some_and(|wanted| wanted.contains_key(name)));
+        labels.retain(|name, _| !COMPUTED_LABELS.contains(&name.as_str()) || wanted.is_some_and(|wanted| wanted.contains_key(name)));
         if labels.is_empty() {
             map.remove("labels");
         }
@@ -142,5 +153,7 @@ mod tests {
         assert_eq!(written(&shown, Some(&beside))["labels"], json!({"kuma.io/zone": "a", "team": "b"}));
         let bare = json!({"type": "T", "labels": {"kuma.io/zone": "a"}});
         assert_eq!(written(&bare, None), json!({"type": "T"}));
+        let chosen = json!({"labels": {"kuma.io/effect": "shadow", "kuma.io/kds-sync": "disabled", "kuma.io/workload": "web"}});
+        assert_eq!(written(&chosen, Some(&bare)), chosen);
     }
 }

@@ -123,8 +123,8 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     tab.visit(&format!("{base}#/meshes/default/meshtimeouts")).await?;
     tab.shows("in default").await?;
     let other = Api::new(Target::Tls(global.api, Trust::from_ca_file(&global.ca)?)).with_token_file(&global.token)?;
-    let timeout = json!({"type": "MeshTimeout", "mesh": "default", "name": "by-somebody-else", "spec": {"targetRef": {"kind": "Mesh"}, "to": [
-        {"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}});
+    let timeout = json!({"type": "MeshTimeout", "mesh": "default", "name": "by-somebody-else", "labels": {"ursa.io/set": "git"},
+        "spec": {"targetRef": {"kind": "Mesh"}, "to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}});
     other
         .put("/meshes/default/meshtimeouts/by-somebody-else", &timeout)
         .await?
@@ -136,6 +136,8 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     tab.shows("Delete").await?;
     tab.click("//button[.='Change']").await?;
     tab.shows("Close").await?;
+    let keeps_labels = "return document.querySelector('textarea').value.includes('ursa.io/set')";
+    tab.returns(keeps_labels, &json!(true)).await?;
     let mut theirs = timeout.clone();
     theirs["spec"]["to"][0]["default"]["idleTimeout"] = json!("30s");
     other

@@ -55,6 +55,15 @@ async fn only_what_the_set_has_applied_and_no_longer_has_is_deleted() {
     assert!(run(&["apply"]).await.0 && run(&["diff"]).await.0);
     assert_eq!(names().await, "a b by-hand of-zone");
 
+    let mut shadow = timeout("a");
+    shadow["labels"] = json!({"kuma.io/effect": "shadow"});
+    for document in [shadow, timeout("a")] {
+        std::fs::write(folder.join("a.yaml"), document.to_string()).unwrap();
+        assert!(run(&["diff"]).await.1.contains("kuma.io/effect") && run(&["apply"]).await.0);
+        let stored = global.get("/meshes/default/meshtimeouts/a").await.unwrap();
+        assert_eq!(stored["labels"]["kuma.io/effect"], document["labels"]["kuma.io/effect"]);
+    }
+
     std::fs::rename(folder.join("b.yaml"), folder.join("b.yaml.txt")).unwrap();
     assert!(!run(&["apply"]).await.0, "a file that is not read");
     std::fs::remove_file(folder.join("b.yaml.txt")).unwrap();

@@ -28,7 +28,7 @@ export const toYaml = (value) => (isEmpty(value) ? scalar(value) : lines(value, 
 
 /** Whether the control plane adds this label. `kuma.io/origin: zone` does not count, because a federated zone requires it in every write. */
 const isAdded = ([label, value]) =>
-  /^(kuma\.io\/(display-name|mesh|origin|env|zone)|ursa\.io\/)/.test(label) && !(label === 'kuma.io/origin' && value === 'zone');
+  /^kuma\.io\/(display-name|mesh|origin|env|zone)$/.test(label) && !(label === 'kuma.io/origin' && value === 'zone');
 
 /** Returns a resource without the fields and labels that the control plane adds. */
 export function written(resource) {
