@@ -17,7 +17,7 @@ pub(super) fn routes() -> Vec<Route> {
     let required_from = parameters::Parameter { required: true, ..from };
     let to = parameters::text("to", "Up to this revision or time");
     routes! { [tag: "Changes", condition: "Only administrators see changes of secrets, and who made a change."]
-        /// What differs between two revisions
+        /// List the resources that differ between two revisions
         GET "/_changes" => changes, Reader, query: [required_from, to, TYPE, MESH, NAME, HISTORY, SIZE, OFFSET];
         /// Who changed what
         GET "/_history" => log, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE];
