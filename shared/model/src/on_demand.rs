@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 pub const FEATURE: &str = "feature-destinations-on-demand";
 /// The key of the Envoy runtime value that a sidecar sets to tell its Envoy that the zone's control plane is unreachable.
 pub const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
-/// Maximum time that the first connection to a service waits for the proxy to load that service.
-pub const FIRST_CALL: Duration = Duration::from_secs(5);
+/// Maximum time that the first connection to a service waits for the proxy to load that service. Loading takes several round trips, which
+/// can take seconds on an overloaded node, or while the zone control plane restarts.
+pub const FIRST_CALL: Duration = Duration::from_secs(15);
 
 /// The services that one proxy has loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
