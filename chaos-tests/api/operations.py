@@ -134,6 +134,10 @@ def inspect(plane: Plane) -> None:
 def issue_credentials(plane: Plane) -> None:
     plane.call("POST /tokens/user", plane.example("POST /tokens/user"))
     plane.call("POST /tokens/renew", {"token": plane.call("POST /tokens/dataplane", plane.example("POST /tokens/dataplane"))})
+    plane.call("POST /tokens/nodes", {"token": plane.call("POST /tokens/dataplane", plane.example("POST /tokens/dataplane"))})
+    plane.call("POST /tokens/revoke", plane.example("POST /tokens/revoke"))
+    plane.call("POST /tokens/rotate-key", {"kind": "user"})
+    plane.call("GET /tokens")
     enrolment = plane.call("POST /enrolments", {"name": "north"})
     secret = json.loads(urlsafe_b64decode(enrolment["token"].removeprefix("ursa1.") + "=="))["secret"]
     plane.call("POST /enrolments/{name}/redeem", {"secret": secret, "installation": "one"}, name=enrolment["id"])

@@ -131,17 +131,21 @@ impl Access {
 impl InMesh {
     /// Returns a client and the default mesh for resources that name none.
     pub fn open(&self) -> Result<(Client, String)> {
-        let context = self.access.resolve()?;
+        self.open_with(&self.access.resolve()?)
+    }
+
+    /// Like [`InMesh::open`], with the context that [`Access::resolve`] has returned.
+    pub(crate) fn open_with(&self, context: &Context) -> Result<(Client, String)> {
         let mesh = self.mesh.clone().or(Some(context.mesh.clone()).filter(|mesh| !mesh.is_empty()));
         let mesh = mesh.unwrap_or_else(|| MESH.to_owned());
         if mesh.trim().is_empty() || mesh.contains('/') {
             return Err(Error::usage(format!("--mesh: {mesh:?} is not a valid mesh name")));
         }
-        Ok((self.access.client(&context)?, mesh))
+        Ok((self.access.client(context)?, mesh))
     }
 }
 
-fn read_token(file: &Path) -> Result<String> {
+pub(crate) fn read_token(file: &Path) -> Result<String> {
     if file == Path::new("-") {
         let token = text::read_from(std::io::stdin(), MAX_TOKEN);
         return token.map_err(|error| Error::usage(format!("cannot read the token from standard input: {error}")));

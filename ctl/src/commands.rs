@@ -21,6 +21,7 @@ pub(crate) mod suggest;
 pub(crate) mod support_bundle;
 pub(crate) mod token;
 pub(crate) mod traffic;
+pub(crate) mod upgrade;
 pub(crate) mod watch;
 pub(crate) mod why;
 pub(crate) mod zones;

@@ -35,7 +35,7 @@ mod wait;
 use access::{Access, InMesh};
 use commands::{
     apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout, suggest,
-    support_bundle, token, traffic, why, zones,
+    support_bundle, token, traffic, upgrade, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
 use ursa_ctl_client::error::{Error, Exit, Result};
@@ -118,7 +118,7 @@ pub enum Command {
     History(history::History),
     /// Roll resources back to an earlier revision
     Rollback(history::Rollback),
-    /// Issue a token for a user, a zone or a proxy
+    /// Issue, list or revoke the tokens of users, zones and proxies
     #[command(subcommand, alias = "generate")]
     Token(token::Token),
     /// Show your identity and permissions
@@ -130,6 +130,9 @@ pub enum Command {
     /// Show and manage the nodes of a control plane
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    /// Prepare an upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::Upgrade),
     /// Install and manage Ursa on this machine: a control plane or sidecars
     #[command(subcommand)]
     Vm(ursa_installer::Command),
@@ -193,8 +196,8 @@ impl Command {
             | Self::SupportBundle(support_bundle::SupportBundle { place, .. })
             | Self::History(history::History { place, .. })
             | Self::Rollback(history::Rollback { place, .. })
-            | Self::Auth(auth::Auth::CanI(auth::CanI { place, .. }))
-            | Self::Token(token::Token::Dataplane(token::Dataplane { place, .. })) => Some(place),
+            | Self::Auth(auth::Auth::CanI(auth::CanI { place, .. })) => Some(place),
+            Self::Token(token) => token.place(),
             Self::Rollout(rollout) => Some(rollout.place()),
             Self::Ca(ca) => Some(ca.place()),
             _ => None,
@@ -207,6 +210,7 @@ impl Command {
         }
         let access = match &mut self {
             Self::Check(check::Check { access, .. })
+            | Self::Upgrade(upgrade::Upgrade::Check(upgrade::Check { access, .. }))
             | Self::Login(context::Login { access, .. })
             | Self::Complete(completion::Complete { access, .. }) => access,
             Self::Zones(zones::Zones { access, .. })
@@ -284,6 +288,7 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Rollback(rollback) => rollback.run(),
         Command::Token(token) => token.run(),
         Command::Cluster(cluster) => cluster.run(),
+        Command::Upgrade(upgrade::Upgrade::Check(check)) => check.run(),
         Command::Auth(auth) => auth.run(),
         Command::Login(login) => login.run(),
         Command::Context(context) => context.run(),

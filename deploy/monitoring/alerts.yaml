@@ -76,6 +76,16 @@ groups:
             After that, the other nodes refuse this node. Make a new certificate with `global-cp pki node`.
             See docs/operate/operations.md#certificates-of-the-nodes
 
+      - alert: UrsaTokenExpires
+        expr: max by (zone, kind) (tokens_expiring) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} tokens of the kind {{ $labels.kind }} expire soon, or have expired ({{ $labels.zone }})'
+          description: >-
+            A zone or proxy with an expired token cannot reconnect. `ursactl check` names each token.
+            See docs/operate/tokens.md#renew-tokens-in-time
+
   - name: ursa-zones
     rules:
       - alert: UrsaZoneOffline

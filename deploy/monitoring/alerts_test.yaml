@@ -103,6 +103,17 @@ tests:
           - { value: 1, labels: 'ALERTS{alertname="UrsaGlobalUnreachable", alertstate="firing", severity="warning", zone="east"}' }
           - { value: 1, labels: 'ALERTS{alertname="UrsaCaExpires", alertstate="firing", severity="critical", zone="east", mesh="default", identity="vault"}' }
 
+  # A token that nobody renews.
+  - interval: 5m
+    input_series:
+      - { series: 'tokens_expiring{zone="east", kind="dataplane", instance="east-1"}', values: '2x30' }
+      - { series: 'tokens_expiring{zone="east", kind="zone", instance="east-1"}', values: '0x30' }
+    promql_expr_test:
+      - eval_time: 2h
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="UrsaTokenExpires", alertstate="firing", severity="warning", zone="east", kind="dataplane"}' }
+
   # A certificate that nobody renews.
   - interval: 5m
     input_series:

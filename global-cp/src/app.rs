@@ -42,7 +42,8 @@ pub fn run(config: Config, gui: GuiFiles) -> BoxFuture<'static, Result<ExitStatu
             login: config.login.clone(),
             addresses: vec![config.api.address, config.kds.address],
         };
-        let (host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
+        let (mut host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
+        host.production.accepts_any_zone = !config.kds.require_zone_token;
         let starting = Box::pin(serve(&host, &config, gui, serving));
         host.run_from(starting, config.shutdown_grace).await
     })

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
-use ursa_runtime::{telemetry, tls, version};
+use ursa_plane::commands::{backup, restore, token};
+use ursa_runtime::version;
 
-use crate::{backup, config::Overrides, encryption, kubernetes, member, pending_deletions, pki, recover, restore};
+use crate::{config::Overrides, encryption, kubernetes, member, pending_deletions, pki, recover};
 
 /// The global control plane of Ursa: keeps the meshes' resources and syncs them to the zones.
 #[derive(Parser)]
@@ -49,20 +50,7 @@ pub enum Command {
     Restore(restore::Args),
     /// Continue with this node alone after most nodes are permanently lost; first shows what data may be lost.
     Recover(recover::Args),
-}
-
-/// Runs a short-lived CLI command to completion. Warnings that the command logs, for example about damaged files, are printed for the user.
-///
-/// # Errors
-/// Returns the command's error.
-pub fn wait<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    telemetry::init(&telemetry::Config {
-        level: "warn".to_owned(),
-        ..telemetry::Config::default()
-    });
-    tls::install_provider();
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?
-        .block_on(command)
+    /// Issue an administrator's token without the API.
+    #[command(subcommand)]
+    Token(token::Command),
 }

@@ -1,8 +1,13 @@
 //! Configuration of the global control plane. Flags override `URSA_…` variables, which override the file, which overrides the defaults.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
+use ursa_plane::commands::{NodeConfig, NodeSettings};
 use ursa_plane::config::{Cluster, Encryption, Events, History, Listen, Login, Node, Store, Tls, everywhere};
 use ursa_runtime::{config, telemetry};
 
@@ -82,7 +87,29 @@ impl Default for Kds {
     }
 }
 
+impl NodeConfig for Config {
+    const PROGRAM: &str = "global-cp";
+
+    fn read(file: Option<&Path>, data_dir: Option<&Path>, is_checked: bool) -> anyhow::Result<NodeSettings> {
+        let data_dir = data_dir.map(Path::to_owned);
+        let config = config::load::<Self>(file, Overrides { data_dir })?;
+        Ok(if is_checked { config.validate()? } else { config }.node_settings())
+    }
+}
+
 impl Config {
+    pub(crate) fn node_settings(&self) -> NodeSettings {
+        NodeSettings {
+            zone: None,
+            data_dir: self.data_dir.clone(),
+            id: self.node.id,
+            cluster: self.cluster.clone(),
+            api: self.api.address,
+            tls: self.tls.clone(),
+            encryption: self.encryption.clone(),
+        }
+    }
+
     /// Checks the configuration, and reports all problems together.
     pub fn validate(self) -> Result<Self, config::Error> {
         let mut problems = config::Problems::new();

@@ -5,8 +5,9 @@ use clap::Subcommand;
 use futures::future::BoxFuture;
 use hyper::Method;
 use serde_json::Value;
+use ursa_plane::commands::admin::Access;
 
-use crate::admin::Access;
+use crate::config::Config;
 
 /// Subcommands of `global-cp encryption`. Each affects only the node that it calls.
 #[derive(Subcommand)]
@@ -36,11 +37,11 @@ pub fn run(command: &Command) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
         match command {
             Command::Status { access } => {
-                let now = access.open()?.call(Method::GET, "/encryption", None).await?;
+                let now = access.open::<Config>()?.call(Method::GET, "/encryption", None).await?;
                 print!("{}", shown(&now));
             }
             Command::Rotate { no_wait, access } => {
-                let admin = access.open()?;
+                let admin = access.open::<Config>()?;
                 let mut now = admin.call(Method::POST, "/encryption/rotate", None).await?;
                 let key = now["key"].clone();
                 while !no_wait && now["settled"] != Value::Bool(true) {

@@ -5,9 +5,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
-pub mod admin;
 pub mod app;
-pub mod backup;
 pub mod cli;
 pub mod config;
 pub mod encryption;
@@ -17,4 +15,3 @@ mod multi_zone;
 pub mod pending_deletions;
 pub mod pki;
 pub mod recover;
-pub mod restore;

@@ -4,11 +4,12 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use ursa_global_cp::{
-    app, backup,
-    cli::{Cli, Command, wait},
+    app,
+    cli::{Cli, Command},
     config::Config,
-    encryption, kubernetes, member, pending_deletions, pki, recover, restore,
+    encryption, kubernetes, member, pending_deletions, pki, recover,
 };
+use ursa_plane::commands::{backup, restore, token, wait};
 use ursa_runtime::{config, telemetry, tls};
 
 /// The mimalloc allocator. A control plane allocates mostly small objects, from all threads, and runs for months. The system's
@@ -28,8 +29,9 @@ fn main() -> ExitCode {
                 return wait(kubernetes::run(&command));
             }
             Command::Encryption(command) => return wait(encryption::run(&command)),
-            Command::Backup(args) => return wait(backup::run(&args)),
-            Command::Restore(args) => return wait(restore::run(&args)),
+            Command::Backup(args) => return wait(backup::run::<Config>(&args)),
+            Command::Restore(args) => return wait(restore::run::<Config>(&args)),
+            Command::Token(command) => return wait(token::run::<Config>(&command)),
             Command::Recover(args) => match wait(recover::run(&args))? {
                 recover::Outcome::Done => return Ok(()),
                 recover::Outcome::NotAccepted => std::process::exit(recover::NOT_ACCEPTED),

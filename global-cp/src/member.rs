@@ -7,9 +7,10 @@ use futures::future::BoxFuture;
 use hyper::Method;
 use ursa_api::cluster::{ClusterView, MemberView};
 use ursa_client::Change;
+use ursa_plane::commands::admin::Access;
 use ursa_runtime::address;
 
-use crate::admin::Access;
+use crate::config::Config;
 
 /// Subcommands of `global-cp member`. Each is safe to repeat. The control plane refuses a change that would lose its quorum, and says why.
 #[derive(Subcommand)]
@@ -82,7 +83,7 @@ pub fn run(command: Command) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let (access, change) = match command {
             Command::List { access } => {
-                let cluster = access.open()?.call(Method::GET, "/cluster", None).await?;
+                let cluster = access.open::<Config>()?.call(Method::GET, "/cluster", None).await?;
                 print!("{}", shown(&serde_json::from_value(cluster)?));
                 return Ok(());
             }
@@ -92,7 +93,7 @@ pub fn run(command: Command) -> BoxFuture<'static, Result<()>> {
             Command::Move { id, at, access } => (access, Change::MoveNode(id, at)),
             Command::Transfer { to, access } => (access, Change::TransferLead(to)),
         };
-        let answer = access.open()?.change(&change).await?;
+        let answer = access.open::<Config>()?.change(&change).await?;
         match answer["token"].as_str() {
             Some(token) => {
                 println!("{token}");

@@ -7,8 +7,9 @@ use futures::future::BoxFuture;
 use hyper::Method;
 use serde_json::Value;
 use ursa_client::Change;
+use ursa_plane::commands::admin::Access;
 
-use crate::admin::Access;
+use crate::config::Config;
 
 /// Subcommands of `global-cp held-removals`.
 #[derive(Subcommand)]
@@ -47,14 +48,14 @@ pub fn run(command: Command) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let (access, change) = match command {
             Command::List { access } => {
-                let pending = access.open()?.call(Method::GET, "/held-removals", None).await?;
+                let pending = access.open::<Config>()?.call(Method::GET, "/held-removals", None).await?;
                 print!("{}", shown(&pending));
                 return Ok(());
             }
             Command::Confirm { zone, kind, access } => (access, Change::ConfirmDeletions(zone, kind)),
             Command::Keep { zone, access } => (access, Change::CancelDeletions(zone)),
         };
-        let answer = access.open()?.change(&change).await?;
+        let answer = access.open::<Config>()?.change(&change).await?;
         println!("{}", change.told(&answer));
         Ok(())
     })

@@ -13,8 +13,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use futures::future::BoxFuture;
 use ursa_model::Timestamp;
-use ursa_plane::offline;
-use ursa_runtime::{config, fs::other_owner};
+use ursa_runtime::config;
 use ursa_store::{
     backup::recover::{self, Survey},
     disk::{Disk, RealDisk},
@@ -58,9 +57,9 @@ pub struct Args {
 pub fn run(args: &Args) -> BoxFuture<'_, Result<Outcome>> {
     Box::pin(async move {
         let config = config::load::<Config>(args.config.as_deref(), &args.overrides)?.validate()?;
-        let store = offline::store_config(&config.data_dir, config.node.id, config.cluster.as_ref(), &config.encryption)?;
+        let store = config.node_settings().store_config()?;
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        own(&config.data_dir)?;
+        config.node_settings().require_own_folder()?;
         let mine = recover::survey(&store, &disk, None)
             .await
             .with_context(|| unreadable(&config.data_dir))?;
@@ -129,20 +128,6 @@ fn unreadable(dir: &Path) -> String {
         "{} cannot be used, and nothing was changed. It may be the last copy: copy it before you remove anything in it, even if the advice below says otherwise",
         dir.display()
     )
-}
-
-/// Checks that this user owns the folder.
-///
-/// # Errors
-/// The folder belongs to another user.
-pub fn own(dir: &Path) -> Result<()> {
-    if let Some((owner, me)) = other_owner(dir).with_context(|| format!("{}", dir.display()))? {
-        bail!(
-            "{} belongs to user {owner}, and this runs as user {me}: the node could not read what it would write. Run it as that user (`sudo -u '#{owner}' ...`). Nothing was changed.",
-            dir.display()
-        );
-    }
-    Ok(())
 }
 
 /// Returns a message that explains why recovery is unsafe, if the responding nodes suggest that the cluster still has a majority.

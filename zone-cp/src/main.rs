@@ -3,6 +3,7 @@
 use std::{process::ExitCode, sync::Arc};
 
 use clap::Parser;
+use ursa_plane::commands::{backup, restore, token, wait};
 use ursa_runtime::{config, telemetry, tls};
 use ursa_zone_cp::{
     app,
@@ -20,6 +21,9 @@ fn main() -> ExitCode {
     ursa_plane::exit_code(|| {
         let (file, check, overrides) = match Cli::parse().command {
             Command::Run { config, check, overrides } => (config, check, overrides),
+            Command::Backup(args) => return wait(backup::run::<Config>(&args)),
+            Command::Restore(args) => return wait(restore::run::<Config>(&args)),
+            Command::Token(command) => return wait(token::run::<Config>(&command)),
             Command::Crds => {
                 print!("{}", ursa_zone_kubernetes::crds::yaml());
                 return Ok(());

@@ -125,6 +125,15 @@ impl Contexts {
         self.write()
     }
 
+    /// Gives each saved context with the token `old` the token `new`. Returns whether there was one.
+    pub fn replace_token(&mut self, old: &str, new: &str) -> Result<bool> {
+        let mut is_changed = false;
+        for context in self.file.contexts.iter_mut().filter(|context| context.token == old) {
+            (context.token, is_changed) = (new.to_owned(), true);
+        }
+        if is_changed { self.write().map(|()| true) } else { Ok(false) }
+    }
+
     pub fn remove(&mut self, name: &str) -> Result<()> {
         if self.named(name)?.foreign {
             return Err(Error::usage(format!("{name:?} is a context of kumactl: remove it there")));

@@ -1,16 +1,19 @@
 //! Discovers all nodes of this machine's control planes with `GET /cluster`, so that the machine does not depend on the node that enrolled it.
 use std::path::Path;
 
+use hyper::Method;
 use serde_json::json;
+use ursa_api::tokens::NodeAddresses;
 use ursa_ctl_client::addresses;
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::error::Exit;
 
 use crate::configuration::{ca_file, global_file};
 use crate::files::{File, Journal, Reader, WORKLOADS};
 use crate::login::login;
 use crate::plane::{LocalClient, Plane, hosts, nodes};
-use crate::record::Record;
+use crate::record::{Record, Workload};
 use crate::stop::{InstallError, Result};
 use crate::system;
 use crate::units::CONTROL_PLANE;
@@ -18,9 +21,9 @@ use crate::units::CONTROL_PLANE;
 /// Maximum number of addresses in a list: enough for a few nodes and their former addresses.
 const MAX_ADDRESSES: usize = 16;
 
-/// Fetches the node addresses of the control plane that enrolled this machine, and adds them to `record`. `ca` is that control plane's CA.
-/// A failure is only printed, because the machine can keep using the addresses that it already has.
-pub(crate) fn learn(record: &mut Record, ca: &str) {
+/// Fetches the node addresses of the control plane that enrolled this machine, and adds them to `record`. `ca` is that control plane's CA,
+/// and `token` is this machine's token for it. A failure is only printed, because the machine can keep using the addresses that it has.
+pub(crate) fn learn(record: &mut Record, ca: &str, token: &str) {
     if record.entrance.is_empty() {
         return;
     }
@@ -30,10 +33,18 @@ pub(crate) fn learn(record: &mut Record, ca: &str) {
             ca: ca.to_owned(),
             ..Context::default()
         };
-        Client::new(&context)?.read_as("/cluster")
+        let mut client = Client::new(&context)?;
+        match client.read_as("/cluster") {
+            // The control plane allows no anonymous reads.
+            Err(why) if why.exit() == Exit::Denied => {
+                let answer = client.call(Method::POST, "/tokens/nodes", Some(&json!({"token": token})))?;
+                typed::<NodeAddresses>(&answer.body).map(|addresses| addresses.nodes)
+            }
+            cluster => cluster.map(nodes),
+        }
     };
     let hosts: Vec<String> = match ask() {
-        Ok(cluster) => hosts(&nodes(cluster)).map(str::to_owned).collect(),
+        Ok(nodes) => hosts(&nodes).map(str::to_owned).collect(),
         Err(why) => return eprintln!("Cannot ask the control plane for its other nodes; `ursactl vm renew` asks again every day: {why}"),
     };
     add(&mut record.entrance, &hosts);
@@ -68,12 +79,12 @@ pub(crate) fn update(record: &mut Record) -> Result<()> {
     if let Some(plane) = record.plane().filter(|_| record.node > 0) {
         record.members = LocalClient::of(plane)?.nodes()?;
     }
-    let ca = match record.plane() {
-        Some(Plane::Zone) => global_file("global-ca.crt"),
-        _ => ca_file(),
+    let (ca, token) = match record.plane() {
+        Some(Plane::Zone) => (global_file("global-ca.crt"), global_file("zone.token")),
+        _ => (ca_file(), record.workloads.first().map(Workload::token_file).unwrap_or_default()),
     };
     if let Ok(ca) = std::fs::read_to_string(ca) {
-        learn(record, &ca);
+        learn(record, &ca, &std::fs::read_to_string(token).unwrap_or_default());
     }
     if *record == before {
         return Ok(());

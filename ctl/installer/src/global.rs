@@ -12,7 +12,7 @@ use crate::setup::{Install, check_machine, own_address, show};
 use crate::stop::{InstallError, MachineState, Result};
 use crate::token::{NodeCredentials, Token};
 use crate::units::{DIAGNOSTICS, TIMER, ready};
-use crate::{Check, system};
+use crate::{Check, production, system};
 
 const UNIT: &str = "ursa-global-cp.service";
 const PORTS: [(u16, &str); 3] = [(DIAGNOSTICS, UNIT), (5682, UNIT), (5685, UNIT)];
@@ -26,7 +26,7 @@ pub(crate) fn install(arguments: &Install, problems: Check, mut record: Record) 
     check_machine(&PORTS)?;
     let address = own_address(arguments.address, &record, ELSEWHERE)?;
     if arguments.dry_run {
-        return show(&[configuration::global_cp(&names(&record, address))], &[UNIT]);
+        return show(&[file(&record, &names(&record, address), 0, &record.members)], &[UNIT]);
     }
     with_package(arguments.bundle.as_deref(), || finish(arguments, problems, record, address))
 }
@@ -40,7 +40,7 @@ pub(crate) fn further_node(arguments: &Install, problems: Check, mut record: Rec
     take_name(arguments, &mut record);
     let names = names(&record, address);
     if arguments.dry_run {
-        return show(&[file(&names, share.id, &share.members)], &[UNIT]);
+        return show(&[file(&record, &names, share.id, &share.members)], &[UNIT]);
     }
     with_package(arguments.bundle.as_deref(), || {
         node::take(&mut record, token, share, Plane::Global, &names)?;
@@ -75,8 +75,9 @@ fn names(record: &Record, address: IpAddr) -> Vec<String> {
     names
 }
 
-fn file(names: &[String], node: u64, members: &std::collections::BTreeMap<u64, String>) -> File {
+fn file(record: &Record, names: &[String], node: u64, members: &std::collections::BTreeMap<u64, String>) -> File {
     let mut file = configuration::global_cp(names);
+    file.text += &production::settings(record);
     if node > 0 {
         file.text += &configuration::cluster(Plane::Global, node, members);
     }
@@ -89,7 +90,7 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
     record.is_global = true;
     record.write()?;
     let mut journal = Journal::default();
-    let file = file(&names(&record, address), record.node, &record.members);
+    let file = file(&record, &names(&record, address), record.node, &record.members);
     match start(&mut journal, arguments, &file, &record) {
         Ok(()) => {}
         Err(why) if why.left == MachineState::NotReady => return Err(why),
@@ -101,6 +102,7 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
         }
     }
     login(&record)?;
+    production::finish(&mut record, Plane::Global)?;
     if journal.is_empty() {
         println!("This machine is a global control plane already: nothing was changed.");
     } else {
@@ -111,6 +113,7 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
 }
 
 fn start(journal: &mut Journal, arguments: &Install, file: &File, record: &Record) -> Result<()> {
+    production::prepare(record, Plane::Global)?;
     journal.write_unless_edited(file, arguments.force)?;
     journal.start(UNIT, &[&file.path])?;
     ready(UNIT, DIAGNOSTICS)?;

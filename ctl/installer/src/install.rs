@@ -22,7 +22,7 @@ use crate::units::{
     CONTROL_PLANE, DIAGNOSTICS, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT, TIMER, ready, recent_log_lines,
 };
 use crate::workload::{Credentials, join, plan};
-use crate::{Check, global, node};
+use crate::{Check, global, node, production};
 
 /// The mesh of the ingress that this command installs. A zone needs one more ingress for each further mesh.
 const MESH: &str = "default";
@@ -47,6 +47,7 @@ pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
     if arguments.relay.is_some() || arguments.advertised_address.is_some() {
         record.relay = arguments.relay.clone().unwrap_or_default();
     }
+    record.is_production |= arguments.production;
     if arguments.global {
         return global::install(arguments, problems, record);
     }
@@ -76,6 +77,11 @@ pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
     if arguments.relay.is_some() && matches!(token.kind, Kind::Workload | Kind::GlobalNode) {
         return Err(InstallError::usage(
             "--relay is for the machines of a zone's control plane, and this token is not for one",
+        ));
+    }
+    if arguments.production && token.kind == Kind::Workload {
+        return Err(InstallError::usage(
+            "--production is for the machines of a control plane, and this token is not for one",
         ));
     }
     match token.kind {
@@ -115,14 +121,14 @@ fn zone(arguments: &Install, problems: Check, record: Record, token: Option<Toke
 fn become_zone(arguments: &Install, problems: Check, mut record: Record, entrance: Option<(Token, Issuer)>, address: IpAddr) -> Result<()> {
     if let Some((token, mut issuer)) = entrance {
         let admission = enter(&mut record, &token, &mut issuer)?;
-        let ca = admission.ca.clone();
+        let (ca, credential) = (admission.ca.clone(), admission.token.clone());
         // Write the credentials with a separate journal, so that they are not rolled back if a later step fails.
         let mut kept = Journal::default();
         kept.write(&File::new(global_file("global-ca.crt"), admission.ca, Reader::ControlPlane))?;
         kept.write(&File::new(global_file("zone.token"), admission.token, Reader::ControlPlane))?;
         record.global = admission.addresses;
         record.zone = token.name;
-        learn(&mut record, &ca);
+        learn(&mut record, &ca, &credential);
     }
     finish(arguments, problems, record, address)
 }
@@ -178,6 +184,7 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
         }
     }
     login(&record)?;
+    production::finish(&mut record, Plane::Zone)?;
     let zone = &record.zone;
     if journal.is_empty() {
         println!("This machine is the zone {zone} already: nothing was changed.");
@@ -214,6 +221,7 @@ fn enter(record: &mut Record, token: &Token, issuer: &mut Issuer) -> Result<Admi
 
 fn zone_file(record: &Record, name: &str, global: &[String], address: IpAddr) -> File {
     let mut file = configuration::zone_cp(name, global, &[address.to_string()]);
+    file.text += &production::settings(record);
     if record.node > 0 {
         file.text += &configuration::cluster(Plane::Zone, record.node, &record.members);
     }
@@ -231,12 +239,15 @@ fn ingress_file(record: &Record, arguments: &Install, address: IpAddr) -> File {
 
 fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: IpAddr) -> Result<()> {
     let file = zone_file(record, &record.zone, &record.global, address);
+    production::prepare(record, Plane::Zone)?;
     journal.write_unless_edited(&file, arguments.force)?;
     journal.start(CONTROL_PLANE, &[&file.path])?;
     ready(CONTROL_PLANE, DIAGNOSTICS)?;
-    let mut local = LocalClient::of(Plane::Zone)?;
+    // A zone that has lost its data gets its former CA back when it connects, so each attempt reads the CA again.
+    let has_mesh = || LocalClient::of(Plane::Zone).is_ok_and(|mut local| local.has_mesh(MESH));
+    LocalClient::of(Plane::Zone)?;
     // A standby node counts as online, because only the active node connects to the global control plane.
-    let mut online = || ((plane::is_online() || node::stands_by()) && local.has_mesh(MESH)).then_some(());
+    let online = || ((plane::is_online() || node::stands_by()) && has_mesh()).then_some(());
     if online().is_none() {
         eprintln!("Waiting until the zone is online at {}", record.global.join(", "));
     }
@@ -252,7 +263,7 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
     if !Path::new(&token).is_file() {
         journal.write(&File::new(
             token,
-            local.ingress_token(MESH, &node::ingress(record.node))?,
+            LocalClient::of(Plane::Zone)?.ingress_token(MESH, &node::ingress(record.node))?,
             Reader::Proxies,
         ))?;
     }
@@ -293,7 +304,7 @@ fn workload(arguments: &Install, mut record: Record, token: &Token) -> Result<()
             (None, Some(issuer)) => {
                 let admission = enter(&mut record, token, issuer)?;
                 record.control_planes = admission.addresses;
-                learn(&mut record, &admission.ca);
+                learn(&mut record, &admission.ca, &admission.token);
                 Credentials {
                     token: admission.token,
                     ca: admission.ca,

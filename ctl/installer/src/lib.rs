@@ -8,6 +8,7 @@ use clap::Subcommand;
 use ursa_ctl_client::contexts::Context;
 use ursa_ctl_client::error::Result;
 
+mod backup;
 mod configuration;
 mod discovery;
 mod doctor;
@@ -20,6 +21,7 @@ mod login;
 mod node;
 mod packages;
 mod plane;
+mod production;
 mod record;
 mod renew;
 mod setup;
@@ -53,6 +55,8 @@ pub enum Command {
     InviteNode(node::InviteNode),
     /// Renew tokens before they expire, and discover new control plane nodes; a timer runs this daily
     Renew(renew::Renew),
+    /// Back up the control plane of this machine, now and on a schedule
+    Backup(backup::Backup),
     /// Wait up to a minute until the sidecars of this machine are ready, or exit with 4; the unit ursa-ready runs this
     Wait,
     /// Diagnose problems on this machine, and suggest fixes
@@ -78,6 +82,7 @@ pub fn run(command: Command, check: Check) -> ExitCode {
         Command::Invite(arguments) => invite::invite(&arguments),
         Command::InviteNode(arguments) => node::invite(&arguments),
         Command::Renew(arguments) => renew::renew(&arguments),
+        Command::Backup(arguments) => backup::backup(&arguments),
         Command::Wait => wait::wait(),
         Command::Doctor(arguments) => doctor::doctor(&arguments),
         Command::Upgrade(arguments) => upgrade::upgrade(&arguments),

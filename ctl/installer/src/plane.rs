@@ -35,6 +35,13 @@ impl Plane {
         }
     }
 
+    pub(crate) fn program(self) -> String {
+        match self {
+            Self::Zone => format!("{}/zone-cp", system::PROGRAMS),
+            Self::Global => format!("{}/global-cp", system::PROGRAMS),
+        }
+    }
+
     pub(crate) fn configuration(self) -> &'static str {
         match self {
             Self::Zone => "/etc/ursa/zone-cp.yaml",
@@ -77,9 +84,16 @@ impl Plane {
         self.existing_path(self.given("ca.key"), "tls/ca.key")
     }
 
+    /// Path of the first administrator's token. A node gets it when it joins, and writes it into its data folder when it changes.
+    pub(crate) fn administrator_file(self) -> String {
+        let paths = [format!("{CREDENTIALS}/admin.token"), format!("{}/admin-user-token", self.data())];
+        let modified = |path: &String| std::fs::metadata(path).and_then(|file| file.modified()).ok();
+        paths.into_iter().max_by_key(modified).unwrap_or_default()
+    }
+
     /// Reads the token of the control plane's first administrator.
     pub(crate) fn administrator(self) -> Result<String> {
-        let path = self.existing_path(format!("{CREDENTIALS}/admin.token"), "admin-user-token");
+        let path = self.administrator_file();
         ursa_runtime::text::jwt(&read(&path)?).map_err(|why| InstallError::failed(format!("{path}: {why}")))
     }
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::Schedule;
 use crate::files::{CREDENTIALS, Reader, STATE, replace};
 use crate::plane::Plane;
 use crate::stop::{InstallError, Result};
@@ -86,6 +87,11 @@ pub(crate) struct Record {
     /// The known addresses of the nodes, by node id.
     pub members: BTreeMap<u64, String>,
     pub workloads: Vec<Workload>,
+    /// Whether the control plane has the settings of `--production`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_production: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backups: Option<Schedule>,
 }
 
 impl Record {

@@ -31,6 +31,10 @@ pub struct Install {
     /// ZONE
     #[arg(long, value_name = "ZONE", value_parser = relay, conflicts_with_all = ["global", "advertised_address"])]
     pub relay: Option<String>,
+    /// Give the control plane the settings that `ursactl check --production` asks for: no anonymous reads, an encryption key outside the
+    /// data folder, and daily backups
+    #[arg(long)]
+    pub production: bool,
     #[command(flatten, next_help_heading = "For the token of a workload")]
     pub service: Service,
     /// Folder of an unpacked bundle. If the package `ursa` is not installed yet, it is installed from there; install.sh sets this flag

@@ -10,7 +10,7 @@ use crate::packages::{Packages, remove};
 use crate::plane::{LocalClient, Plane};
 use crate::record::Record;
 use crate::stop::{InstallError, Result};
-use crate::units::{INGRESS_UNIT, TIMER};
+use crate::units::{BACKUP_TIMER, INGRESS_UNIT, TIMER};
 use crate::workload::redirect_to;
 use crate::{node, system};
 
@@ -47,6 +47,9 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
         leave(plane, record.node)?;
     }
     stop(TIMER);
+    if record.backups.is_some() {
+        stop(BACKUP_TIMER);
+    }
     // Remove the redirection before stopping the sidecars, so that the services stay reachable.
     redirect_to(&[])?;
     for workload in &record.workloads {

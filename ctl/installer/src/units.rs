@@ -7,6 +7,7 @@ use crate::system::{self, is_active, is_ready, property, wait_for};
 pub(crate) const CONTROL_PLANE: &str = "ursa-zone-cp.service";
 pub(crate) const INGRESS_UNIT: &str = "ursa-zone-ingress.service";
 pub(crate) const TIMER: &str = "ursa-renew.timer";
+pub(crate) const BACKUP_TIMER: &str = "ursa-backup.timer";
 /// The control plane's diagnostics port, on loopback only.
 pub(crate) const DIAGNOSTICS: u16 = 5680;
 /// The readiness port of the ingress.

@@ -31,11 +31,15 @@ mod credentials;
 mod limits;
 mod mesh;
 mod planes;
+mod production;
 mod retries;
 mod webhooks;
 
 #[derive(Args, Clone, Debug)]
 pub struct Check {
+    /// Also check the production checklist, as far as a program can
+    #[arg(long)]
+    production: bool,
     /// Output format
     #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
     output: Form,
@@ -255,13 +259,17 @@ pub(crate) fn problems(context: Context) -> Result<String> {
 
 impl Check {
     pub fn run(&self) -> Result<()> {
-        let found = run_checks(self.access.resolve()?, self.access.clone())?;
+        let context = self.access.resolve()?;
+        let mut found = run_checks(context.clone(), self.access.clone())?;
+        if self.production {
+            found.extend(production::checks(&context)?);
+        }
         let has_failed = found.iter().any(|check| check.finding.verdict == Verdict::Failed);
         match self.output {
             Form::Json => {
                 print_data(&as_json(&json!({"ok": !has_failed, "checks": found}))?)?;
             }
-            Form::Text => print(&text(&found))?,
+            Form::Text => print(&(text(&found) + if self.production { production::BY_HAND } else { "" }))?,
         }
         match has_failed {
             true => Err(Error::new(Exit::No, "a check has failed")),

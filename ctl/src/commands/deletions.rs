@@ -36,6 +36,9 @@ pub struct Deletions {
     /// With --confirm: only this type, such as MeshService
     #[arg(long = "type", value_name = "TYPE", requires = "confirm", conflicts_with = "restore")]
     kind: Option<String>,
+    /// With `global --confirm`: even the resources of zones that have not reconnected since a restore
+    #[arg(long, requires = "confirm", conflicts_with_all = ["keep", "restore"])]
+    force: bool,
     /// With --restore: only show what would be stored
     #[arg(long, conflicts_with_all = ["confirm", "keep"])]
     dry_run: bool,
@@ -64,7 +67,7 @@ impl Deletions {
             _ => return self.list(&mut client),
         };
         if holder.is_some() || (zone == GLOBAL && held::is_for_zones(&mut client)?) {
-            return held::decide(&mut client, holder, self.confirm, self.kind.as_deref());
+            return held::decide(&mut client, holder, self.confirm, self.kind.as_deref(), self.force);
         }
         let answer = client.change(&change)?;
         note(&change.told(&answer));

@@ -1,15 +1,19 @@
-//! `ursactl token`: issues tokens for users, zones and proxies. The token is all that is written to standard output.
+//! `ursactl token`: issues, lists and revokes the tokens of users, zones and proxies. A new token is all that is written to standard output.
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use hyper::Method;
 use serde_json::{Map, Value, json};
+use ursa_api::tokens::TokenKind;
 use ursa_ctl_client::client::Client;
-use ursa_ctl_client::error::{Error, Result};
+use ursa_ctl_client::error::{Error, Exit, Result};
 
 use crate::access::{Access, InMesh};
 use crate::terminal::print;
 use crate::wait::duration;
+
+mod list;
+mod revoke;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Token {
@@ -22,6 +26,13 @@ pub enum Token {
     /// Issue a token for a proxy
     #[command(alias = "dataplane-token", alias = "proxy")]
     Dataplane(Dataplane),
+    /// Show the issued tokens, and those that zones and proxies use
+    #[command(alias = "ls")]
+    List(list::List),
+    /// Revoke a token, and disconnect the zone or the proxies that use it
+    Revoke(revoke::Revoke),
+    /// Replace the key that signs one kind of token
+    RotateKey(revoke::RotateKey),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -92,6 +103,19 @@ impl Token {
                 let body = json!({"mesh": mesh, "name": dataplane.name, "workload": dataplane.workload, "tags": tags(&dataplane.tag)?});
                 issue(&mut client, "dataplane", &body, dataplane.valid_for)
             }
+            Self::List(list) => list.run(),
+            Self::Revoke(revoke) => revoke.run(),
+            Self::RotateKey(rotate) => rotate.run(),
+        }
+    }
+
+    /// The flags of the chosen subcommand, if it takes a mesh.
+    pub fn place(&mut self) -> Option<&mut InMesh> {
+        match self {
+            Self::Dataplane(Dataplane { place, .. })
+            | Self::Revoke(revoke::Revoke { place, .. })
+            | Self::RotateKey(revoke::RotateKey { place, .. }) => Some(place),
+            Self::User(_) | Self::Zone(_) | Self::List(_) => None,
         }
     }
 
@@ -100,8 +124,40 @@ impl Token {
         match self {
             Self::User(user) => &mut user.access,
             Self::Zone(zone) => &mut zone.access,
-            Self::Dataplane(dataplane) => &mut dataplane.place.access,
+            Self::List(list) => &mut list.access,
+            Self::Dataplane(Dataplane { place, .. })
+            | Self::Revoke(revoke::Revoke { place, .. })
+            | Self::RotateKey(revoke::RotateKey { place, .. }) => &mut place.access,
         }
+    }
+}
+
+/// The kind of a token, as a flag's value.
+#[derive(ValueEnum, Clone, Copy, Debug)]
+enum Kind {
+    User,
+    Zone,
+    #[value(alias = "proxy")]
+    Dataplane,
+}
+
+impl From<Kind> for TokenKind {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::User => Self::User,
+            Kind::Zone => Self::Zone,
+            Kind::Dataplane => Self::Dataplane,
+        }
+    }
+}
+
+/// Explains the answer of a control plane that lacks the routes for listing and revoking.
+fn explain_absence(error: Error) -> Error {
+    match error.exit() {
+        Exit::NotFound => {
+            Error::failed("the control plane is Kuma or older than 0.5: edit its revocation list or signing keys, which are secrets")
+        }
+        _ => error,
     }
 }
 

@@ -1,5 +1,8 @@
 # values.schema.json checks these values. docs/start/install-kubernetes.md shows how to install, docs/operate/backup.md how to use `backup`.
 
+# The settings that `ursactl check --production` asks for: no anonymous reads, and daily backups. It needs backup.recipients and encryption.existingSecret.
+production: false
+
 # 1, 3 or 5. Three survive the loss of one node, five of two.
 replicas: 3
 

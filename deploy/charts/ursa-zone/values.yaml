@@ -1,5 +1,8 @@
 # values.schema.json checks these values. docs/start/install-kubernetes.md shows how to install.
 
+# The settings that `ursactl check --production` asks for: no anonymous reads. It needs at least two Pods of the control plane and of the ingress.
+production: false
+
 controlPlane:
   zone: ""                      # name of this cluster in the mesh, such as east; no default
   replicas: 2                   # one Pod is active, the others stand by

@@ -29,7 +29,9 @@ use super::{
     leave, plan,
     status::Status,
 };
-use crate::{admin, config::Config};
+use ursa_plane::commands::admin;
+
+use crate::config::Config;
 
 /// Interval at which the node's status is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -138,12 +140,12 @@ impl Reconciler {
             address: Some(self.args.place.api()),
             ..admin::Access::default()
         };
-        access.open()
+        access.open::<Config>()
     }
 
     async fn keep_secrets(&self, outside: &[String]) -> Result<bool> {
         let place = &self.args.place;
-        let ca = read_pem(&admin::ca_file(&self.config))?;
+        let ca = read_pem(&self.config.node_settings().ca_file())?;
         let token = std::fs::read_to_string(self.config.data_dir.join("admin-user-token")).context("the administrator's token")?;
         let texts = [(TOKEN, token.trim().to_owned()), (CA, ca.clone())];
         let mut done = self.keep_secret(&place.admin_secret(), &texts).await?;

@@ -9,6 +9,7 @@ use time::OffsetDateTime;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use ursa_client::Change;
+use ursa_plane::commands::admin::{Access, Admin};
 use ursa_runtime::{
     Backoff, CancellationToken, config, document,
     fs::{PRIVATE, write_atomic},
@@ -24,10 +25,7 @@ use super::{
     plan::{self, Member, Start, StoredNode},
     status::Status,
 };
-use crate::{
-    admin::{Access, Admin},
-    config::Config,
-};
+use crate::config::Config;
 
 /// Minimum and maximum pause before the group is queried again.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
@@ -169,7 +167,7 @@ async fn admin(place: &PodIdentity, kubernetes: &Kubernetes, (settings, checked)
         ca_file: Some(checked.tls.ca_file.clone().unwrap_or_else(|| place.file(certificate::CA))),
         token_file: Some(token_file),
     };
-    access.open().map(Some)
+    access.open::<Config>().map(Some)
 }
 
 /// Removes the `lost` members from the Raft group, and registers a new node at `address`. Returns the new node's id and join token.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use ursa_runtime::lease::within;
 
 use super::plan::Member;
-use crate::admin::Admin;
+use ursa_plane::commands::admin::Admin;
 
 /// Request timeout. A node responds at once, whatever state the group is in.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

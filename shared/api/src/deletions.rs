@@ -1,4 +1,6 @@
 //! Pending deletions: resources that a zone no longer sent after it reconnected, and that are not deleted yet.
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::{Kind, Labels, drain::Shift};
@@ -56,6 +58,19 @@ pub struct HeldResources {
     pub needs_decision: bool,
     /// Number of deletions that this request has confirmed.
     pub confirmed: usize,
+    /// The other zones whose resources are among the held ones.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub of_zones: BTreeSet<String>,
+}
+
+/// How a restored backup differs from a zone's state of one resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum InBackup {
+    /// The backup has an older version.
+    Older,
+    /// The backup has the resource, which was deleted later.
+    DeletedSince,
 }
 
 /// One resource that a zone holds although the global control plane lacks it.
@@ -77,6 +92,9 @@ pub struct HeldResource {
     /// Set if the resource stores a drain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<HeldDrain>,
+    /// Set if the global control plane has the resource from a backup. A confirmation then gives the zone that version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub in_backup: Option<InBackup>,
     /// The labels and the spec. A zone sends them only for a restore, and the API never returns them.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
@@ -107,6 +125,19 @@ pub struct Restored {
 impl HeldResource {
     /// Describes the resource in words. The text never has the name of a resource that only administrators may read.
     pub fn title(&self) -> String {
+        self.with_change(&self.subject())
+    }
+
+    /// Completes the name of the resource with what has happened to it since the backup.
+    pub fn with_change(&self, subject: &str) -> String {
+        match self.in_backup {
+            Some(InBackup::Older) if self.drain.is_none() => format!("the newer version of {subject}"),
+            Some(InBackup::DeletedSince) => format!("the deletion of {subject}"),
+            _ => subject.to_owned(),
+        }
+    }
+
+    fn subject(&self) -> String {
         let Self { kind, name, .. } = self;
         let rollout = self.rollout.as_deref().map(|name| match name {
             "" => "a rollout".to_owned(),

@@ -15,4 +15,5 @@ pub mod index;
 pub mod inspect;
 pub mod lists;
 pub mod owned;
+pub mod tokens;
 pub mod writes;

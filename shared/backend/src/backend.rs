@@ -47,6 +47,9 @@ pub enum ProposeError {
     /// There is no space to store the changeset, and nothing was changed. The text is shown to the client, and says what to do.
     #[error("{0}")]
     NoSpace(String),
+    /// A node or a zone runs a version that cannot take the change, and nothing was changed. The text names it.
+    #[error("{0}")]
+    Unsupported(String),
 }
 
 /// An error from `Backend::propose_in`. That method commits a changeset that was prepared from a possibly outdated view. The error means

@@ -28,7 +28,7 @@ use ursa_state::{Catalog, Changeset, Op, RequestId, Revision, View};
 use uuid::Uuid;
 
 use crate::{
-    ADMIN, Backend, Freshness, ProposeError, Site, Unavailable,
+    ADMIN, Backend, CONTROL_PLANE, Freshness, ProposeError, Site, Unavailable,
     defaults::{self, create, secret, signing_keys},
     keys,
 };
@@ -90,7 +90,7 @@ impl Error {
         match self {
             Self::Read(_) | Self::Contended => true,
             Self::Write(ProposeError::Unavailable(_) | ProposeError::Unknown | ProposeError::NoSpace(_)) => true,
-            Self::Write(ProposeError::TooLarge { .. }) | Self::Make(_) | Self::Sign(_) => false,
+            Self::Write(ProposeError::TooLarge { .. } | ProposeError::Unsupported(_)) | Self::Make(_) | Self::Sign(_) => false,
         }
     }
 }
@@ -141,7 +141,7 @@ async fn create_missing(backend: &dyn Backend, site: &Site, options: Option<&Opt
             return Ok(0);
         }
         let mut set = Changeset::atomic(RequestId(Uuid::new_v4().as_u128()), Timestamp::now(), ops);
-        set.actor = "mesh-system:control-plane".into();
+        set.actor = CONTROL_PLANE.into();
         let applied = backend.propose(set).await?;
         if applied.rejected.is_none() {
             info!(created, revision = applied.revision, "created the default resources");
@@ -234,7 +234,7 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
         ops.push(op);
         made = Some(key);
     }
-    if options.admin_token && catalog.get(&ResourceKey::new(Kind::GlobalSecret, "", keys::ADMIN_TOKEN)?).is_none() {
+    if options.admin_token && !has_admin_token(catalog) {
         let signing = match made {
             Some(key) => Ok(("1".to_owned(), key)),
             None => {
@@ -243,7 +243,7 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
             }
         };
         match signing {
-            Ok((key_id, key)) => ops.push(admin_token(site, key_id, key).await?),
+            Ok((key_id, key)) => ops.push(admin_token(site, catalog, key_id, key).await?),
             // An invalid key must not prevent the API from starting, since it can be replaced only through the API.
             Err(reason) => error!(error = %Chain(&reason), "there is no administrator's token: it cannot be signed"),
         }
@@ -251,16 +251,32 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
     Ok(ops)
 }
 
-/// The GlobalSecret with the first administrator's token.
-async fn admin_token(site: &Site, key_id: String, key: SigningKey) -> Result<Op, Error> {
+/// Whether the administrator's token is stored, and has neither been revoked, expired nor lost its signing key.
+fn has_admin_token(catalog: &Catalog) -> bool {
+    let known = keys::known(catalog, &Family::user(), "");
+    let check = |token: String| token::validate::<UserClaims>(&token, &known.keys, &known.revoked, OffsetDateTime::now_utc());
+    let checked = admin_token_in(&catalog.durable).map(check);
+    !matches!(
+        checked,
+        None | Some(Err(token::Error::Revoked { .. }
+            | token::Error::Expired(_)
+            | token::Error::UnknownKey(_)))
+    )
+}
+
+/// Issues an administrator's token, and returns the operation that stores it as the GlobalSecret `admin-user-token`.
+///
+/// # Errors
+/// The token cannot be signed.
+pub async fn admin_token(site: &Site, catalog: &Catalog, key_id: String, key: SigningKey) -> Result<Op, Error> {
     let claims = UserClaims {
         name: ADMIN.into(),
         groups: vec![ADMIN.into()],
     };
     let issued =
         blocking(move || token::issue(&key, &key_id, &claims, ADMIN_TOKEN_LIFE, OffsetDateTime::now_utc()).map_err(Error::Sign)).await?;
-    let name = keys::ADMIN_TOKEN;
-    Ok(secret(site, Kind::GlobalSecret, "", name, issued.token.as_bytes(), None)?)
+    let key = ResourceKey::new(Kind::GlobalSecret, "", keys::ADMIN_TOKEN)?;
+    Ok(defaults::set_secret(site, catalog, key, issued.token.as_bytes())?)
 }
 
 /// Generates the first signing key for one type of token (`family`). Returns the operation that stores the key as a GlobalSecret, and the

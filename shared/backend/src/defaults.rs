@@ -22,7 +22,10 @@ pub enum Error {
 }
 
 /// Generates signing keys. It uses a blocking thread, because each key takes 0.1 to 0.3 s of CPU time.
-pub(crate) async fn signing_keys(count: usize) -> Result<Vec<SigningKey>, Error> {
+///
+/// # Errors
+/// If no key can be generated.
+pub async fn signing_keys(count: usize) -> Result<Vec<SigningKey>, Error> {
     spawn_blocking(move || (0..count).map(|_| SigningKey::generate()).collect::<Result<Vec<_>, _>>())
         .await
         .map_err(Error::Thread)?
@@ -50,6 +53,31 @@ pub(crate) fn secret(site: &Site, kind: Kind, mesh: &str, name: &str, data: &[u8
         serde_json::to_value(Secret::of(data))?,
         owner,
     ))
+}
+
+/// Builds an operation that creates a secret, or replaces the content of the version in `catalog`.
+///
+/// # Errors
+/// If the content cannot be written as JSON.
+pub fn set_secret(site: &Site, catalog: &Catalog, key: ResourceKey, data: &[u8]) -> Result<Op, Error> {
+    let (stored, mesh) = (catalog.get(&key), ResourceKey::mesh_itself(key.mesh()).ok());
+    let mut op = create(site, key, serde_json::to_value(Secret::of(data))?, mesh);
+    if let (Op::Put(put), Some(stored)) = (&mut op, stored) {
+        (put.labels, put.owner, put.expect) = (stored.labels.clone(), stored.owner.clone(), Expect::Version(stored.version));
+    }
+    Ok(op)
+}
+
+/// Builds an operation that stores `text` in the Config `name`, whether or not it exists. Returns `None` if the name is invalid.
+pub fn set_config(site: labels::Site<'_>, name: &str, text: &str) -> Option<Op> {
+    Some(Op::Put(Put {
+        key: ResourceKey::new(Kind::Config, "", name).ok()?,
+        labels: labels::computed(site, Kind::Config, "", name, Labels::new(), None),
+        spec: serde_json::json!({"config": text}),
+        status: None,
+        owner: None,
+        expect: Expect::Any,
+    }))
 }
 
 /// Builds the operations that create the default resources of `mesh`. Resources that exist already, from an earlier mesh of that name, are left as they are.

@@ -2,12 +2,17 @@
 
 use std::sync::Arc;
 
-use ursa_model::{Kind, Resource, kind::secret::Secret};
-use ursa_pki::token::{Family, Kind as TokenKind};
-use ursa_state::Catalog;
+use ursa_model::{Kind, Resource, ResourceKey, kind::secret::Secret};
+use ursa_pki::token::{Family, KeysAndRevocations, Kind as TokenKind, Revocations};
+use ursa_state::{Catalog, Revision, View};
 
 /// GlobalSecret with the token of the first administrator.
 pub const ADMIN_TOKEN: &str = "admin-user-token";
+/// Name prefix of a zone's own Secret whose usual name belongs to the global control plane. Such a Secret keeps working, for example to
+/// verify tokens that were issued before the zone joined a global.
+pub const KEPT_PREFIX: &str = "made-in-zone-";
+/// Name prefix of the GlobalSecrets with the recovery kits of zones.
+pub const RECOVERY_KIT_PREFIX: &str = "zone-recovery.";
 
 /// Returns the secrets that belong to one type of token (`family`), such as its signing keys. `mesh` is set for dataplane tokens, and is
 /// empty for the others.
@@ -23,6 +28,38 @@ pub fn of_family(catalog: &Catalog, family: &Family, mesh: &str) -> Vec<Arc<Reso
 /// Returns the name and decoded content of each secret, in the form that a [`Family`] takes.
 pub fn named(secrets: &[Arc<Resource>]) -> impl Iterator<Item = (&str, Vec<u8>)> {
     secrets.iter().map(|s| (s.name(), content(s)))
+}
+
+/// Returns the signing keys of one type of token, and the ids in all of its revocation lists.
+pub fn known(catalog: &Catalog, family: &Family, mesh: &str) -> KeysAndRevocations {
+    let mut known = family.read(named(&of_family(catalog, family, mesh)));
+    for prefix in ["", KEPT_PREFIX] {
+        let name = format!("{prefix}{}", family.revocations());
+        let keys = [
+            ResourceKey::new(Kind::Secret, mesh, &name),
+            ResourceKey::new(Kind::GlobalSecret, "", &name),
+        ];
+        for list in keys.iter().flatten().filter_map(|key| catalog.get(key)) {
+            known.revoked.extend(&Revocations::parse(&String::from_utf8_lossy(&content(list))));
+        }
+    }
+    known
+}
+
+/// Whether the key names a list of revoked tokens.
+pub fn is_revocation_list(key: &ResourceKey) -> bool {
+    matches!(key.kind(), Kind::Secret | Kind::GlobalSecret) && key.name().contains("-token-revocations")
+}
+
+/// Whether a signing key or a list of revoked tokens may have changed after `revision`.
+pub fn changed_since(view: &View, revision: Revision) -> bool {
+    let Ok(revisions) = view.changes_since(revision) else { return true };
+    let changes = revisions.flat_map(|revision| &revision.changes);
+    let mut keys = changes
+        .filter_map(|change| change.after.as_ref().or(change.before.as_ref()))
+        .map(|resource| &resource.key);
+    let is_key = |key: &ResourceKey| matches!(key.kind(), Kind::Secret | Kind::GlobalSecret) && key.name().contains("-token-signing-key");
+    keys.any(|key| is_key(key) || is_revocation_list(key))
 }
 
 /// Whether there is a secret with a signing key, valid or not.

@@ -17,3 +17,5 @@ pub use site::Site;
 
 /// The name of the first administrator, and of the group of administrators.
 pub const ADMIN: &str = "mesh-system:admin";
+/// The author of the changes that a control plane makes by itself.
+pub const CONTROL_PLANE: &str = "mesh-system:control-plane";

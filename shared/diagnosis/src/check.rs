@@ -28,8 +28,10 @@ use crate::{
 mod identities;
 mod of_zones;
 pub mod plane;
+pub mod production;
 mod reachable;
 mod rewrites;
+pub mod tokens;
 
 pub use identities::unready_identities;
 pub use of_zones::ZoneChecks;
@@ -60,6 +62,9 @@ pub struct Report {
     /// The zones whose own checks are not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unchecked_zones: Vec<String>,
+    /// Whether `checks` includes the production checklist.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_production: bool,
 }
 
 impl Report {
@@ -146,6 +151,7 @@ pub fn of(evidence: &Evidence) -> Report {
         zones: zone_healths,
         checks_itself: false,
         unchecked_zones: Vec::new(),
+        checks_production: false,
     }
 }
 

@@ -6,6 +6,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
+pub mod capabilities;
 pub mod drain;
 pub mod duration;
 pub mod envoy;

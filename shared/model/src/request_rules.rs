@@ -1,5 +1,5 @@
 //! Fallback policies for zones that cannot authorize individual requests: Kuma, and Ursa versions without path permissions and external authorization. Such a
-//! zone would ignore the unknown fields, and so allow too much. It gets a stricter policy instead.
+//! zone would ignore the unknown fields, and so allow too much. It gets a stricter policy instead. [`crate::capabilities`] decides which zone that is.
 
 use serde_json::Value;
 
@@ -8,12 +8,16 @@ use crate::{
     kind::{
         caller::{SpiffeIdMatch, SpiffeIdMatchType},
         mesh_http_route::{MeshHTTPRoute, RuleConf},
+        mesh_jwt::MeshJwt,
         mesh_traffic_permission::{Access, MeshTrafficPermission, Rule, RuleConf as Lists},
     },
 };
 
 /// The characters with which a trust domain can begin (SPIFFE-ID standard, 2.1).
 const FIRST_CHARACTERS: &str = "abcdefghijklmnopqrstuvwxyz0123456789-._";
+
+/// An audience that no token has.
+pub(crate) const NO_AUDIENCE: &str = "ursa:this-zone-cannot-check-claims";
 
 /// The form in which KDS sends a policy to a zone that cannot authorize single requests.
 #[derive(Debug, PartialEq)]
@@ -30,6 +34,7 @@ pub fn fallback(kind: Kind, spec: &Value) -> Fallback {
     let stricter = match kind {
         Kind::MeshTrafficPermission => serde::Deserialize::deserialize(spec).ok().and_then(permission),
         Kind::MeshHTTPRoute => serde::Deserialize::deserialize(spec).ok().and_then(route),
+        Kind::MeshJWT => serde::Deserialize::deserialize(spec).ok().and_then(tokens),
         _ => None,
     };
     stricter.unwrap_or(Fallback::Unchanged)
@@ -79,6 +84,18 @@ fn everybody() -> Vec<Access> {
         ..Access::default()
     };
     FIRST_CHARACTERS.chars().map(entry).collect()
+}
+
+/// Makes each provider that requires claims refuse every token.
+fn tokens(mut policy: MeshJwt) -> Option<Fallback> {
+    let mut is_changed = false;
+    let providers = policy.rules.iter_mut().flat_map(|rule| rule.default.providers.iter_mut().flatten());
+    for provider in providers.filter(|provider| !provider.claims.is_empty()) {
+        is_changed = true;
+        provider.claims.clear();
+        provider.audiences = vec![NO_AUDIENCE.to_owned()];
+    }
+    is_changed.then(|| stricter(&policy))
 }
 
 /// Removes the backends of each rule that has external authorization. The rule keeps its matches, so the gateway responds to those requests with 500.

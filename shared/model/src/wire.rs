@@ -61,7 +61,7 @@ pub fn proto_to_json(full_name: &str, bytes: &[u8]) -> Result<Value, Error> {
 }
 
 /// A resource that was received over KDS. Its spec is validated and in canonical form.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incoming {
     pub key: ResourceKey,
     pub labels: Labels,

@@ -23,6 +23,7 @@ mod claims;
 mod key;
 pub mod provider;
 pub mod stored;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod verifier;
@@ -30,6 +31,7 @@ mod verifier;
 pub use claims::{Claims, DataplaneClaims, UserClaims, ZoneClaims};
 pub use key::{KeyError, SigningKey, VerifyingKey};
 pub use stored::{Family, KeysAndRevocations};
+pub use summary::Summary;
 pub use verifier::{Verifier, Verifiers, Version};
 
 /// Maximum token size. A token with every tag of a large workload is far smaller.

@@ -23,11 +23,15 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{info, warn};
-use ursa_model::Timestamp;
+use ursa_backend::{Site, defaults};
+use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_pki::age::{MAX_RECIPIENTS, Recipient};
 use ursa_rest::{Call, Error, Input, RawAnswer, Route, routes};
-use ursa_runtime::{config, error::Chain, lease::within};
-use ursa_store::{Store, backup::Export};
+use ursa_runtime::{config, error::Chain, lease::within, tls::ServerCa};
+use ursa_state::{Changeset, RequestId, View};
+use ursa_store::backup::Export;
+
+use crate::Plane;
 
 const ACCESS: &str = "a backup of the control plane";
 /// Maximum size of the request. It is enough for the largest allowed number of recipients.
@@ -37,6 +41,11 @@ const PIECE: usize = 256 * 1024;
 const PIECES: usize = 4;
 /// A client that reads nothing for this long is considered gone.
 const STALLED: Duration = Duration::from_secs(60);
+
+/// The Config whose modification time is that of the last complete backup.
+const LAST: &str = "ursa-last-backup";
+/// Timeout for recording a backup. A backup also works without a quorum, and is then not recorded.
+const RECORDING: Duration = Duration::from_secs(2);
 
 const HISTORY: &str = "ursa-backup-history";
 const REVISION: &str = "ursa-backup-revision";
@@ -50,14 +59,37 @@ struct BackupRequest {
 
 #[derive(Clone)]
 struct Parts {
-    store: Store,
+    plane: Plane,
+    site: Site,
+    server_ca: Option<ServerCa>,
     turn: Arc<Semaphore>,
 }
 
-pub(crate) fn routes(store: &Store) -> Vec<Route> {
-    routes! { [tag: "Nodes", lenient: true, global_only: true]
+/// Returns the time of the last complete backup.
+pub(crate) fn last(view: &View) -> Option<Timestamp> {
+    Some(view.get(&ResourceKey::new(Kind::Config, "", LAST).ok()?)?.modified)
+}
+
+async fn record(plane: &Plane, site: &Site, user: String) {
+    let now = Timestamp::now();
+    let ops = Vec::from_iter(defaults::set_config(site.labels(), LAST, &now.rfc3339()));
+    let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), now, ops);
+    set.actor = user;
+    if !matches!(within(RECORDING, plane.propose(set)).await, Ok(Ok(_))) {
+        info!("the backup is complete, and its time cannot be stored now");
+    }
+}
+
+pub(crate) fn routes(plane: &Plane, site: &Site, server_ca: Option<ServerCa>) -> Vec<Route> {
+    let parts = Parts {
+        plane: plane.clone(),
+        site: site.clone(),
+        server_ca,
+        turn: Arc::new(Semaphore::new(1)),
+    };
+    routes! { [tag: "Nodes", lenient: true]
         /// Download an encrypted backup of all stored data
-        POST "/cluster/backup" => (Parts { store: store.clone(), turn: Arc::new(Semaphore::new(1)) }, backup), Admin(ACCESS),
+        POST "/cluster/backup" => (parts, backup), Admin(ACCESS),
             media: ["application/octet-stream"], example: r#"{"recipients": ["age1…"]}"#;
     }
 }
@@ -84,7 +116,8 @@ async fn backup(parts: Parts, call: Call, body: Input<BackupRequest>) -> RawAnsw
     let recipients = recipients(&body)?;
     let turn = parts.turn.try_acquire_owned();
     let turn = turn.map_err(|_| Error::conflict("a backup is being made at this node: wait until it is done, or ask another node"))?;
-    let export = parts
+    let mut export = parts
+        .plane
         .store
         .export(env!("CARGO_PKG_VERSION"), Timestamp::now())
         .await
@@ -95,6 +128,7 @@ async fn backup(parts: Parts, call: Call, body: Input<BackupRequest>) -> RawAnsw
                 leader: None,
             })
         })?;
+    export.head.server_ca = parts.server_ca;
     let head = &export.head;
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
@@ -106,15 +140,20 @@ async fn backup(parts: Parts, call: Call, body: Input<BackupRequest>) -> RawAnsw
     info!(target: "audit", event = "backup_begun", user = %call.caller.user.name, history = %head.history, revision = head.revision, recipients = ?to);
     let (sender, receiver) = mpsc::channel(PIECES);
     let runtime = Handle::current();
+    let (plane, site, user) = (parts.plane, parts.site, call.caller.user.name.clone());
     spawn_blocking(move || {
+        // The response ends when `pieces` is dropped, so the client finds the backup recorded, and may begin the next one.
+        let pieces = Pieces { sender, runtime };
         let _turn = turn;
-        make(&export, &recipients, Pieces { sender, runtime });
+        if make(&export, &recipients, pieces.clone()) {
+            pieces.runtime.block_on(record(&plane, &site, user));
+        }
     });
     Ok((StatusCode::OK, headers, Body::from_stream(ReceiverStream::new(receiver))).into_response())
 }
 
-/// Writes the backup into the response body. This function blocks.
-fn make(export: &Export, recipients: &[Recipient], pieces: Pieces) {
+/// Writes the backup into the response body, and returns whether it is complete. This function blocks.
+fn make(export: &Export, recipients: &[Recipient], pieces: Pieces) -> bool {
     let mut broken = BrokenOff(Some(pieces.clone()));
     let mut out = BufWriter::with_capacity(PIECE, pieces);
     let written = export.write(recipients, &mut out).and_then(|()| Ok(out.flush()?));
@@ -131,6 +170,7 @@ fn make(export: &Export, recipients: &[Recipient], pieces: Pieces) {
             warn!(target: "audit", event = "backup_broke_off", revision, error);
         }
     }
+    broken.0.is_none()
 }
 
 /// A guard that aborts the HTTP response when dropped, unless its value was set to `None` first. It has no effect if the client has

@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
 use ursa_backend::{Backend, Site, bootstrap};
+use ursa_diagnosis::check::production;
 use ursa_model::Kind;
 use ursa_rest::{Api, EnrolmentEndpoint, GuiFiles, Info, oidc::Provider};
 use ursa_runtime::{
@@ -20,7 +21,7 @@ use ursa_runtime::{
     fs,
     serve::{self, Limits, Listeners},
     tasks::{ExitStatus, OnExit, StopReason, Tasks},
-    tls::{self, ServerTls, Versions},
+    tls::{self, ServerCa, ServerTls, Versions},
 };
 use ursa_state::{HistoryId, Observed, Role, events::Recorder};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
@@ -28,7 +29,7 @@ use ursa_store::{Store, StoreConfig, disk::RealDisk};
 use crate::{
     Plane,
     admin_token::TokenFile,
-    backup, cluster,
+    backup, capabilities, cluster,
     config::{self, Cluster, Encryption, History, Timing, Tls},
     encryption,
     events::{self, zones},
@@ -42,6 +43,7 @@ use crate::{
     retention,
     shutdown::ShutdownPhases,
     status::{self, StatusSource},
+    tokens::WatchedTokens,
 };
 
 mod checks;
@@ -83,8 +85,11 @@ pub struct Host {
     pub events: Recorder,
     /// Identifies this process; it changes with every start.
     pub instance_id: String,
+    /// The settings that `ursactl check --production` reads. The program completes them before it serves.
+    pub production: production::Settings,
     data_dir: PathBuf,
     login: config::Login,
+    tokens: WatchedTokens,
     phases: ShutdownPhases,
     group: Option<Group>,
     shown: StatusSource,
@@ -129,6 +134,7 @@ async fn open_store(config: &HostConfig, cluster: Option<&Cluster>, back: &Tasks
     store_config.timings.snapshot_every = config.store.snapshot_every;
     store_config.log.segment_bytes = config.store.segment_bytes;
     store_config.encryption = config.encryption.open()?;
+    store_config.needed_level = capabilities::needed_level(config.role);
     // Bind the cluster port before opening the store, because an open store immediately starts to communicate with the other nodes.
     let peers = match cluster {
         Some(cluster) => {
@@ -272,9 +278,11 @@ impl Host {
             let host = Self {
                 tasks,
                 readiness,
-                registry,
                 stages,
                 tls: Arc::new(tls),
+                production: checks::production_settings(&config),
+                tokens: checks::watch_tokens(&plane, &registry),
+                registry,
                 plane,
                 events,
                 instance_id,
@@ -297,6 +305,11 @@ impl Host {
         let (store, keep) = (self.plane.store.clone(), history.retention());
         self.tasks
             .spawn("history", OnExit::Shutdown, move |cancel| retention::run(store, keep, cancel));
+    }
+
+    /// Returns the CA of this control plane's servers with its key, if it was generated in the data folder. Blocks on the disk.
+    pub fn server_ca(&self) -> Option<ServerCa> {
+        ServerCa::read(&self.data_dir.join("tls")).filter(|ca| self.tls.ca_pem().contains(ca.certificate.trim()))
     }
 
     /// Runs `hook` when the shutdown begins, before anything is cancelled. It must not block.
@@ -403,9 +416,10 @@ impl Host {
             api.provider = self.login.oidc.clone().map(Provider::new).transpose().context("login.oidc")?;
             let mut others = crate::status::routes(&self.shown);
             others.extend(crate::pending_deletions::routes(&self.pending_deletions));
-            for routes in [members::routes, encryption::routes, backup::routes] {
+            for routes in [members::routes, encryption::routes] {
                 others.extend(routes(&self.plane.store));
             }
+            others.extend(backup::routes(&self.plane, &api.site, self.server_ca()));
             let requests = Requests::new(&mut self.registry.lock());
             let router = requests.measure(ursa_rest::router_with(api, others));
             self.serve_https("api", address, router, &["h2", "http/1.1"], Versions::Tls12AndTls13)

@@ -9,7 +9,9 @@
 
 mod admin_token;
 mod backup;
+mod capabilities;
 mod cluster;
+pub mod commands;
 pub mod config;
 mod encryption;
 mod events;
@@ -17,7 +19,6 @@ pub mod group;
 mod host;
 mod members;
 mod metrics;
-pub mod offline;
 mod owner;
 mod pending_deletions;
 mod plane;
@@ -28,6 +29,7 @@ mod retention;
 mod rollouts;
 mod shutdown;
 mod status;
+mod tokens;
 
 // Fail the build if the store's fault injection or its deliberate bugs are compiled in. Only the simulation tests may use them.
 const _: () = assert!(

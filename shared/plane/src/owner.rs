@@ -72,7 +72,7 @@ impl Owner {
 
     /// Returns the control plane that the stored resources belong to, or `None` if that is `self` or unknown. Two kinds of resource
     /// identify the owner: the Zone that a zone control plane creates for itself, and the user token keys, which are never synced.
-    fn other_owner(&self, view: &View) -> Option<Self> {
+    pub(crate) fn other_owner(&self, view: &View) -> Option<Self> {
         let zones = view.list(Kind::Zone).filter(|zone| Origin::of(&zone.labels) == Some(Origin::Zone));
         let zones: Vec<Self> = zones.map(|zone| Self::Zone(zone.name().to_owned())).collect();
         if zones.contains(self) {

@@ -97,8 +97,11 @@ impl PendingDeletions {
         let views = deletions.list().into_iter().map(|listed| {
             let kept = self.plane.role == Role::Global && is_kept(&listed.peer);
             let stored = self.plane.store.view();
-            let keys = listed.keys.iter().take(MAX_NAMES).filter(|_| self.plane.role == Role::Zone);
-            let titles = held::describe(&stored, keys).iter().map(|(item, _)| item.title()).collect();
+            let limit = if self.plane.role == Role::Zone { MAX_NAMES } else { 0 };
+            let titles = held::describe(&stored, std::slice::from_ref(&listed), limit)
+                .iter()
+                .map(|(item, _)| item.title())
+                .collect();
             DeletionsView {
                 titles,
                 ..view(listed, self.node, kept)

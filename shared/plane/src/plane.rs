@@ -5,8 +5,11 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
-use ursa_backend::{Backend, BoxFuture, Events, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
-use ursa_model::{Kind, Resource, ResourceKey, ZoneName};
+use ursa_backend::{Backend, BoxFuture, CONTROL_PLANE, Events, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
+use ursa_model::{
+    Kind, Resource, ResourceKey, ZoneName,
+    capabilities::{Capability, Part},
+};
 use ursa_questions::question::Respondent;
 use ursa_runtime::{CancellationToken, Tasks};
 use ursa_state::{
@@ -15,6 +18,8 @@ use ursa_state::{
 };
 use ursa_store::{Error, Store};
 use ursa_sync::{Sink, SinkError, Source};
+
+use crate::capabilities;
 
 /// A function that computes the status of a resource.
 type Status = dyn Fn(&Resource) -> Option<Value> + Send + Sync;
@@ -119,7 +124,50 @@ impl Plane {
     /// # Errors
     /// Any store error except [`Error::Rejected`].
     pub fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, Error>> {
-        Box::pin(async move { self.store.propose(set).await.or_else(rejected) })
+        Box::pin(async move {
+            let new = capabilities::new_to(&self.store, self.role, &set.ops);
+            // A node that cannot store a log entry would block all later writes.
+            if let Some(why) = self.refused_by_node(new.iter().copied().filter(|one| one.part == Part::Kind)) {
+                return Err(Error::Invalid(why));
+            }
+            let applied = self.store.propose(set).await.or_else(rejected)?;
+            self.raise_level_for(&new).await;
+            Ok(applied)
+        })
+    }
+
+    /// Returns the reason if another node cannot take one of these capabilities.
+    fn refused_by_node<'a>(&self, mut used: impl Iterator<Item = &'a Capability>) -> Option<String> {
+        let peers = self.store.peers()?;
+        used.find_map(|capability| {
+            let status = peers.status();
+            let level = |node: u64| (node, status.get(&node).and_then(|peer| Some(peer.levels?.max)));
+            capabilities::refused_by_node(&Vec::from_iter(peers.others().into_iter().map(level)), capability)
+        })
+    }
+
+    /// Refuses a user's change if a node or a zone would ignore a part that protects. Returns the parts that need a higher feature level.
+    fn check_capabilities(&self, set: &Changeset) -> Result<Vec<&'static Capability>, ProposeError> {
+        let new = capabilities::new_to(&self.store, self.role, &set.ops);
+        let by_zone = || {
+            let has_mesh = self.role == Role::Global && set.ops.iter().any(|op| op.key().kind() == Kind::Mesh);
+            has_mesh.then(|| capabilities::refused_by_zone(&self.source().peek(), &set.ops))?
+        };
+        // The default resources are written before all nodes may have started.
+        match self.refused_by_node(new.iter().copied()).or_else(by_zone) {
+            Some(why) if set.actor != CONTROL_PLANE => Err(ProposeError::Unsupported(why)),
+            _ => Ok(new),
+        }
+    }
+
+    /// Raises the feature level of a single node after a write that needs it. The leader of several nodes does that by itself.
+    async fn raise_level_for(&self, new: &[&Capability]) {
+        if !new.is_empty()
+            && self.store.peers().is_none()
+            && let Err(error) = self.store.raise_level().await
+        {
+            tracing::warn!(%error, "the feature level is not raised until the next start");
+        }
     }
 
     /// Proposes a changeset, and waits until the [`SecondaryStore`] has it too, if there is one.
@@ -232,7 +280,10 @@ impl Backend for Plane {
     }
 
     fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-        Box::pin(async move { self.propose_everywhere(set).await.map_err(not_proposed) })
+        Box::pin(async move {
+            self.check_capabilities(&set)?;
+            self.propose_everywhere(set).await.map_err(not_proposed)
+        })
     }
 
     fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, u64)>> {
@@ -258,8 +309,12 @@ impl Backend for Plane {
 
     fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
         Box::pin(async move {
+            let new = self.check_capabilities(&set)?;
             match self.store.propose_in(term, set).await {
-                Ok(applied) => Ok(applied),
+                Ok(applied) => {
+                    self.raise_level_for(&new).await;
+                    Ok(applied)
+                }
                 Err(ursa_store::LeaderWriteError::Deposed) => Err(ProvisionalProposeError::Deposed),
                 Err(ursa_store::LeaderWriteError::OutcomeUnknown(_)) => Err(ProvisionalProposeError::OutcomeUnknown),
                 Err(ursa_store::LeaderWriteError::Failed(error)) => {

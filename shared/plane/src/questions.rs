@@ -234,7 +234,7 @@ impl Respondent for ZoneQuestions {
 
     fn survey(&self, mut question: Question) -> question::Answers {
         match &question {
-            Question::Checks { .. } => return self.shared_checks(question),
+            Question::Checks { .. } | Question::Tokens => return self.shared_checks(question),
             Question::InEffect { wait_ms, .. } => {
                 let wait = Duration::from_millis(*wait_ms).min(in_effect::MAX_WAIT);
                 return self.ask_at_once(&[], &question, wait + STATE_TIMEOUT);

@@ -143,7 +143,9 @@ async fn commit(plane: &Plane, term: u64, of: &ResourceKey, step: &str, ops: Vec
     match plane.propose_in(term, set).await {
         Ok(applied) if applied.rejected.is_none() => info!(%of, step, revision = applied.revision, "a step is committed"),
         Ok(_) => debug!(%of, step, "the rollout was changed concurrently"),
-        Err(ProvisionalProposeError::Failed(error @ ProposeError::NoSpace(_))) => warn!(%of, step, %error, "a step cannot be stored"),
+        Err(ProvisionalProposeError::Failed(error @ (ProposeError::NoSpace(_) | ProposeError::Unsupported(_)))) => {
+            warn!(%of, step, %error, "a step cannot be stored")
+        }
         Err(error) => debug!(%of, step, %error, "a step is not committed"),
     }
 }

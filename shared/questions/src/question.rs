@@ -63,6 +63,8 @@ pub enum Question {
     },
     /// The results of the zone's own health checks in one mesh or in all, as JSON: a `ZoneChecks` of `ursa-diagnosis`.
     Checks { mesh: Option<String> },
+    /// The tokens that the zone and its connected proxies use, as JSON: a list of `TokenInfo` of `ursa-api`.
+    Tokens,
     /// The resources that the zone holds although the global control plane lacks them, as JSON: a `HeldResources` of `ursa-api`.
     Held {
         /// The zones to ask. If the list is empty, all zones are asked.
@@ -107,7 +109,7 @@ impl Question {
     pub fn is_survey(&self) -> bool {
         matches!(
             self,
-            Self::Plan { .. } | Self::Authorities { .. } | Self::InEffect { .. } | Self::Checks { .. } | Self::Held { .. }
+            Self::Plan { .. } | Self::Authorities { .. } | Self::InEffect { .. } | Self::Checks { .. } | Self::Tokens | Self::Held { .. }
         )
     }
 
@@ -139,7 +141,7 @@ impl Question {
                 logger: Some(logger),
                 level,
             } => ("POST", format!("/logging?{logger}={level}")),
-            Self::Config { .. } | Self::Destinations | Self::Traffic(_) => return None,
+            Self::Config { .. } | Self::Destinations | Self::Traffic(_) | Self::Tokens => return None,
             Self::Plan { .. } | Self::Authorities { .. } | Self::InEffect { .. } | Self::Checks { .. } | Self::Held { .. } => return None,
         };
         Some(EnvoyRequest {
@@ -157,6 +159,7 @@ impl Question {
             | Self::Authorities { .. }
             | Self::InEffect { .. }
             | Self::Checks { .. }
+            | Self::Tokens
             | Self::Held { .. } => true,
             Self::Stats { json, .. } | Self::Clusters { json } => *json,
             Self::LogLevels | Self::SetLogLevel { .. } => false,

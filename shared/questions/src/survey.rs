@@ -135,6 +135,13 @@ impl Proxies {
         Self::at_most(Self::NAMED, names)
     }
 
+    /// Adds the proxies of another list.
+    pub fn add(&mut self, other: Self) {
+        self.count += other.count;
+        self.names.extend(other.names);
+        self.names.truncate(Self::NAMED);
+    }
+
     /// Counts the proxies, and keeps the names of the first `limit`.
     pub fn at_most<'a>(limit: usize, names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut all = names.into_iter();

@@ -47,6 +47,7 @@ pub use access::auth::{Access, Caller, User};
 pub use access::oidc;
 pub use base::reply::{Answer, RawAnswer, ok, reply};
 pub use base::{error::Error, parameters};
+pub use credentials::records::watched_user_tokens;
 pub use inspecting::health::zone_checks;
 pub use reading::in_effect::IN_EFFECT_HEADER;
 pub use reading::wait::{APPLIED_HEADER, WAIT_HEADER};

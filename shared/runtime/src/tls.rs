@@ -25,12 +25,14 @@ use crate::tasks::{OnExit, Tasks};
 mod files;
 mod pem;
 mod reason;
+mod server_ca;
 #[cfg(test)]
 mod tests;
 mod verify;
 
 pub use files::read_pem;
 pub use reason::{Cause, cause, reason};
+pub use server_ca::ServerCa;
 pub use verify::{server_verifier, server_verifier_of};
 
 /// Interval between checks whether the certificate must be renewed or was replaced on disk. It is short, because the operator may be waiting for a

@@ -45,6 +45,12 @@ impl View {
         self.origin.as_deref()
     }
 
+    /// Whether a restore or a recovery has brought this resource, and nothing has changed it since.
+    pub fn is_from_backup(&self, resource: &Resource) -> bool {
+        self.origin()
+            .is_some_and(|origin| (1..origin.begins).contains(&resource.mod_revision))
+    }
+
     /// The revision of the newest changeset in this view. 0 before the first one.
     pub fn revision(&self) -> Revision {
         self.revision

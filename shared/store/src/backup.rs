@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use ursa_model::Timestamp;
 use ursa_pki::age;
+use ursa_runtime::tls::ServerCa;
 use ursa_state::{HistoryId, HistoryOrigin, Revision, SnapshotError, State};
 
 pub(crate) use disk::Overlay;
@@ -74,6 +75,9 @@ pub struct Head {
     pub kinds: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<HistoryOrigin>,
+    /// The CA that the control plane has generated for its own servers. Proxies, zones and clients trust only this CA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server_ca: Option<ServerCa>,
 }
 
 impl Head {
@@ -86,7 +90,7 @@ impl Head {
 /// Why a backup cannot be written or used. Each message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("it is not a backup ({0}): name a file that `global-cp backup` made")]
+    #[error("it is not a backup ({0}): name a file that `global-cp backup` or `zone-cp backup` made")]
     NotABackup(&'static str),
     #[error("the backup has format {found}, this program knows up to {known}: use the version that wrote it, or a newer one")]
     Newer { found: u32, known: u32 },

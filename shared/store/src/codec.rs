@@ -17,7 +17,7 @@ use crate::entry::EntryId;
 pub(crate) const FIRST: u32 = 1;
 /// A feature level that exists only for upgrade tests. At this level, encoded commands start with a different version byte.
 #[cfg(any(test, feature = "testing"))]
-pub(crate) const EXAMPLE: u32 = 2;
+pub(crate) const EXAMPLE: u32 = 9;
 
 /// The encoding version that this program writes.
 const VERSION: u8 = 1;

@@ -92,6 +92,8 @@ pub struct StoreConfig {
     /// Encryption at rest. By default, keys are generated at the first start and kept in the data folder. `None` turns encryption off, and
     /// a folder that is already encrypted is then refused.
     pub encryption: Option<Encryption>,
+    /// Returns the feature level that the stored resources need. It runs every two seconds, so it must be quick. Default: the first level.
+    pub needed_level: fn(&View) -> u32,
     /// For tests: a transport to use instead of the real network connections to the other members.
     #[cfg(any(test, feature = "testing"))]
     pub transport: Option<Arc<dyn crate::testing::Transport>>,
@@ -116,6 +118,7 @@ impl StoreConfig {
             read_timeout: Duration::from_secs(5),
             recovery_timeout: Duration::from_secs(60),
             encryption: Some(Encryption::default()),
+            needed_level: |_| crate::level::FIRST,
             #[cfg(any(test, feature = "testing"))]
             transport: None,
             #[cfg(any(test, feature = "testing"))]

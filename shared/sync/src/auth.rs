@@ -87,6 +87,12 @@ impl ZoneAuth for TokenAuth {
         }
         Ok(())
     }
+
+    fn revoked(&self, token: &str, accepted: OffsetDateTime) -> Option<Denied> {
+        let view = self.views.borrow().clone();
+        let error = self.keys(&view).validate(token, accepted).err()?;
+        Some(Denied::Invalid(error.to_string()))
+    }
 }
 
 #[cfg(test)]

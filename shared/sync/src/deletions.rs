@@ -16,7 +16,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
+use ursa_model::{Kind, Resource, ResourceKey, Timestamp, wire::Incoming};
 use ursa_runtime::lease::Deadline;
 
 use crate::receiver::{Event, PendingDeletions, Wait};
@@ -58,6 +58,7 @@ struct PeerState {
 struct KindDeletions {
     wait: Wait,
     keys: BTreeMap<ResourceKey, Deletion>,
+    from_backup: Arc<BTreeMap<ResourceKey, Incoming>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +77,8 @@ pub struct PendingDeletionInfo {
     pub peer: Arc<str>,
     pub kind: Kind,
     pub keys: Vec<ResourceKey>,
+    /// The versions from a backup, for those keys whose confirmation stores a resource.
+    pub from_backup: Arc<BTreeMap<ResourceKey, Incoming>>,
     pub wait: Wait,
     /// When the earliest of these pending deletions began, which is when the resource was found missing from the peer's initial sync.
     pub since: Timestamp,
@@ -109,6 +112,7 @@ impl Deletions {
                     peer: name.clone(),
                     kind: *kind,
                     keys: of.keys.keys().cloned().collect(),
+                    from_backup: of.from_backup.clone(),
                     wait: of.wait,
                     since: of.keys.values().map(|h| h.since).min().unwrap_or_default(),
                     ends,
@@ -253,6 +257,7 @@ impl Stream {
                     KindDeletions {
                         wait: deletions.wait,
                         keys,
+                        from_backup: Arc::new(deletions.from_backup.clone()),
                     },
                 );
             }
@@ -317,7 +322,7 @@ mod tests {
 
     fn deletions(names: &[&str], wait: Wait) -> PendingDeletions {
         let keys = names.iter().map(|name| key(Kind::MeshService, "default", name)).collect();
-        PendingDeletions { keys, wait }
+        PendingDeletions::new(keys, wait)
     }
 
     fn note(stream: &Stream, process: &str, names: &[&str]) {

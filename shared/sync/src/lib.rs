@@ -47,6 +47,7 @@ pub mod peer;
 pub mod ports;
 pub mod quotas;
 pub mod receiver;
+pub mod restored;
 mod revision;
 pub mod rollout_record;
 pub mod scope;
@@ -78,3 +79,5 @@ pub const MAX_MESSAGE_BYTES: usize = 10 * 1024 * 1024;
 /// Maximum size of a received message, in bytes after decompression. It is higher than the limit for sending, because Kuma may be
 /// configured to send more than its default.
 pub const MAX_DECODED_BYTES: usize = 32 * 1024 * 1024;
+/// Maximum size of each part of a zone's recovery kit, in bytes. In base64 it fits into one Secret.
+pub const MAX_KIT_BYTES: usize = 700 * 1024;

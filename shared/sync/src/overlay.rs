@@ -46,7 +46,7 @@ impl Overlay {
                     let each = spec
                         .changes
                         .iter()
-                        .map(|change| replace(context, class, mesh, change, wave.percent));
+                        .map(|change| replace(context, class, stored, change, wave.percent));
                     each.flatten().chain(record.clone()).collect()
                 });
             }
@@ -86,7 +86,13 @@ impl Overlay {
 
 /// Returns the entries to send instead of the stored resource that `change` modifies. If only a percentage of the proxies gets the change,
 /// the stored resource is still sent under another name, for the remaining proxies.
-fn replace(context: &Context<'_>, class: &Class, mesh: &str, change: &Change, percent: u8) -> Replacements {
+fn replace(context: &Context<'_>, class: &Class, rollout: &Resource, change: &Change, percent: u8) -> Replacements {
+    let mesh = rollout.mesh();
+    // The new version is as old as its rollout, so a zone can tell whether it comes from a backup.
+    let new = change.resource(mesh).map(|new| Resource {
+        mod_revision: rollout.create_revision,
+        ..new
+    });
     let entry = |resource: &Resource, share: Option<Share>| {
         let mut resource = resource.clone();
         resource
@@ -101,11 +107,7 @@ fn replace(context: &Context<'_>, class: &Class, mesh: &str, change: &Change, pe
     let mut replacements = Replacements::new();
     replacements.extend(stored.and_then(|old| entry(old, None)).map(|(name, _)| (name, None)));
     replacements.extend(stored.filter(|_| is_share).and_then(|old| entry(old, Some(Share::Out(percent)))));
-    replacements.extend(
-        change
-            .resource(mesh)
-            .and_then(|new| entry(&new, is_share.then_some(Share::In(percent)))),
-    );
+    replacements.extend(new.and_then(|new| entry(&new, is_share.then_some(Share::In(percent)))));
     replacements
 }
 

@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use prost_types::{ListValue, Struct, Value, value};
 use tonic::metadata::MetadataMap;
-use ursa_model::ZoneName;
+use ursa_model::{ZoneName, capabilities::Release};
 use ursa_proto::discovery::Node;
 
 /// gRPC response header (global to zone) that lists features, comma separated.
@@ -186,10 +186,22 @@ pub enum ReleaseLine {
     /// Kuma 2. Every Mesh must have `meshServices.mode: Exclusive` (`api/mesh/v1alpha1/mesh.proto` of the 2.x releases), or Kuma initialises no
     /// MeshIdentity.
     V2,
-    /// Kuma 3, and Ursa without [`Features::REQUEST_RULES`].
+    /// Kuma 3.
     V3,
-    /// Ursa, which gets every resource as it is stored.
-    Ursa,
+    Ursa(Release),
+}
+
+impl ReleaseLine {
+    /// The line of this build, whose zones get every resource as it is stored.
+    pub const OURS: Self = Self::Ursa(Release::CURRENT);
+
+    /// Returns the release whose protecting fields the zone knows. Kuma knows no more of them than the first release.
+    pub fn release(self) -> Release {
+        match self {
+            Self::V2 | Self::V3 => Release::V0_1,
+            Self::Ursa(release) => release,
+        }
+    }
 }
 
 /// The features and version that a peer announced in the `Node` of its first request.
@@ -257,12 +269,18 @@ impl Peer {
     pub fn line(&self) -> ReleaseLine {
         let major_2 = self.version[0].strip_prefix('v').unwrap_or(&self.version[0]).starts_with("2.");
         if major_2 || self.features.contains(Features::OPTIONAL_TOP_LEVEL_TARGET_REF) {
-            ReleaseLine::V2
-        } else if self.features.contains(Features::REQUEST_RULES) {
-            ReleaseLine::Ursa
-        } else {
-            ReleaseLine::V3
+            return ReleaseLine::V2;
         }
+        // Releases up to 0.4 all report the same version, so only their features tell them apart.
+        let reported = Release::of_control_plane(&self.version[0]).map_or(Release::V0_5, |reported| reported.min(Release::CURRENT));
+        let releases = [
+            (Features::CLOSED_GUARDS, reported),
+            (Features::REQUEST_RULES, Release::V0_4),
+            (Features::GATEWAY_ROUTES, Release::V0_3),
+            (Features::PROGRESS, Release::V0_2),
+        ];
+        let newest = releases.into_iter().find(|(feature, _)| self.features.contains(*feature));
+        newest.map_or(ReleaseLine::V3, |(_, release)| ReleaseLine::Ursa(release))
     }
 }
 
@@ -359,7 +377,7 @@ mod tests {
             (peer.version[0].as_str(), peer.config.as_str(), peer.instance.as_str()),
             ("0.1.0", "{}", "east-1")
         );
-        assert_eq!(peer.line(), ReleaseLine::Ursa);
+        assert_eq!(peer.line(), ReleaseLine::OURS);
         assert_eq!(Peer::of(Some(&me.bare_node())), Peer::default());
         assert_eq!(Peer::of(None), Peer::default());
     }
@@ -374,6 +392,9 @@ mod tests {
         assert_eq!(with("2.14.3", Features::default()).line(), ReleaseLine::V2);
         assert_eq!(with("", Features::OPTIONAL_TOP_LEVEL_TARGET_REF).line(), ReleaseLine::V2);
         assert_eq!(with("3.0.0", Features::default()).line(), ReleaseLine::V3);
+        let older = [Features::PROGRESS, Features::GATEWAY_ROUTES, Features::REQUEST_RULES];
+        let releases = older.map(|feature| with("3.0.0-preview.ursa.0.1.0", feature).line().release());
+        assert_eq!(releases, [Release::V0_2, Release::V0_3, Release::V0_4]);
     }
 
     #[test]

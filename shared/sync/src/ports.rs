@@ -48,6 +48,11 @@ impl Source {
         }
     }
 
+    /// Returns a receiver of the durable resources alone.
+    pub fn views(&self) -> watch::Receiver<View> {
+        self.durable.clone()
+    }
+
     /// Returns the handle for writing to the observed tier, which holds the resources that are kept only in memory.
     pub fn observed(&self) -> &Observed {
         &self.observed
@@ -115,6 +120,11 @@ pub trait ZoneAuth: Send + Sync + 'static {
     /// # Errors
     /// [`Denied`], whose message is sent to the peer.
     fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), Denied>;
+
+    /// Returns the reason if a token that was accepted at `accepted` has since been revoked, or has lost its signing key.
+    fn revoked(&self, _token: &str, _accepted: time::OffsetDateTime) -> Option<Denied> {
+        None
+    }
 }
 
 /// Reports this node's contact with its group. A node that has had no quorum for a long time may have stale state.

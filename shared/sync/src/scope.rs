@@ -9,9 +9,7 @@ use ursa_model::{
     wire::Incoming,
 };
 
-/// Name prefix under which a zone's own Secret is saved when a Secret of the global replaces it. The saved Secret keeps working, for example to
-/// verify tokens that were issued before the zone joined a global.
-pub const KEPT_PREFIX: &str = "made-in-zone-";
+pub use ursa_backend::keys::KEPT_PREFIX;
 
 /// Which kind of control plane receives the stream: the global or a zone.
 #[derive(Clone, Debug)]

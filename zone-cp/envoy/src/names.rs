@@ -4,13 +4,10 @@
 use std::collections::BTreeMap;
 
 use ursa_model::url::HttpsUrl;
-pub use ursa_zone_xds::names::{INBOUND, inbound};
+pub use ursa_zone_xds::names::{INBOUND, TRUST_BUNDLE, inbound};
 
 pub use super::plan::secret::{SPIRE_AGENT, SPIRE_BUNDLES};
 use super::plan::{Socket, listener::Direction};
-
-/// The secret with the trust bundles of all trust domains.
-pub const TRUST_BUNDLE: &str = "system_trust_bundle";
 
 /// Name of the cluster without hosts, for connections that have no destination.
 pub const NO_DESTINATION: &str = "self_transparentproxy_no_destination";

@@ -7,19 +7,23 @@ use futures::future::BoxFuture;
 use serde_json::json;
 use tokio::sync::watch;
 use tracing::{info, warn};
+use ursa_api::tokens::TokenInfo;
 use ursa_backend::Site;
+use ursa_diagnosis::check::tokens::describe;
 use ursa_model::ZoneName;
 use ursa_plane::{Host, HostConfig};
+use ursa_questions::survey;
 use ursa_rest::{GuiFiles, Info};
 use ursa_runtime::{
     ReadinessGuard,
     config::log_effective,
     serve::{self, Limits},
     tasks::{ExitStatus, OnExit},
+    text,
     tls::{Versions, read_pem},
 };
 use ursa_state::Role;
-use ursa_sync::{ClientConfig, ClientParts, KdsClient, Metrics, client::Token, quotas::Quotas};
+use ursa_sync::{ClientConfig, ClientParts, ClientStatus, KdsClient, Metrics, client::Token, quotas::Quotas};
 use ursa_zone_kubernetes::{Cluster, Scaler};
 use ursa_zone_world::world::World;
 use ursa_zone_xds::{Generator, hds::HealthDiscoveryServiceServer, holds::HoldServer, rate_limits::RateLimitServiceServer, server};
@@ -49,6 +53,7 @@ use crate::{
     proxy_metrics::ProxyRevisions,
     quotas::RateLimiter,
     reconcile::Reconciler,
+    recovery::{self, Hold},
     scale_from_zero::{Holds, Starter},
     signing::{signers, vault::Vault},
     standby,
@@ -65,6 +70,8 @@ const MONITORING: u16 = 5676;
 
 /// Maximum size in bytes of a health report (HDS message) from Envoy. The first report on a stream also contains Envoy's node metadata.
 const MAX_HDS_MESSAGE: usize = 4 * 1024 * 1024;
+
+const MAX_TOKEN_FILE: u64 = 64 * 1024;
 
 /// The components that `main` supplies. They are passed in so that changing them does not recompile this crate.
 #[derive(Clone)]
@@ -118,7 +125,8 @@ fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatu
             },
             false => None,
         };
-        let (host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
+        let (mut host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
+        host.production.in_kubernetes = cluster.is_some();
         let starting = Box::pin(serve(&host, &config, zone, site, cluster.as_ref(), parts, serving));
         let status = host.run_from(starting, config.shutdown_grace).await?;
         if let Some(cluster) = &cluster {
@@ -167,11 +175,8 @@ async fn serve(
     host.registry
         .lock()
         .register_collector(Box::new(ProxyRevisions(connections.clone())));
-    let global = if config.is_federated() {
-        Some(client(host, &zone, config)?)
-    } else {
-        None
-    };
+    let (global, status) = config.is_federated().then(|| client(host, &zone, config)).transpose()?.unzip();
+    let hold = recovery::start(host, config, world_views.clone(), global.as_ref().zip(status));
     let zone_acks = global.as_ref().map(|client| Arc::new(client.zone_acks()) as Arc<dyn OtherZones>);
     let reconciler = Reconciler {
         zone: zone.clone(),
@@ -218,8 +223,14 @@ async fn serve(
         host.tell_global(&zone, client.events());
     }
     let quotas = global.as_ref().map(|client| Arc::new(client.quotas()) as Arc<dyn Quotas>);
+    let registrar = Registrar {
+        in_pods: cluster.is_some(),
+        ..Registrar::new(zone.clone(), host.plane.store.subscribe(), store)
+    };
+    watch_tokens(host, config, &registrar);
     let proxies = Proxies {
-        store,
+        registrar,
+        hold,
         connections,
         worlds: world_views.clone(),
         generator,
@@ -227,7 +238,6 @@ async fn serve(
         traffic,
         zone_acks,
         quotas,
-        in_pods: cluster.is_some(),
         scaler: cluster.map(Cluster::scaler),
         more: cluster.map(|cluster| cluster.router(host)).unwrap_or_default(),
     };
@@ -255,6 +265,21 @@ async fn serve(
     Ok(())
 }
 
+/// Ends the streams of revoked proxies, and reports the tokens of the zone and its proxies.
+fn watch_tokens(host: &Host, config: &Config, registrar: &Registrar) {
+    let (uses, views) = (registrar.tokens.uses.clone(), host.plane.store.subscribe());
+    host.tasks.spawn("revocations", OnExit::Ignore, |cancel| uses.follow(views, cancel));
+    let (uses, file) = (registrar.tokens.uses.clone(), config.global.token_file.clone());
+    host.show_tokens(move || {
+        let own = file.as_ref().and_then(|file| describe(&text::read(file, MAX_TOKEN_FILE).ok()?));
+        let own = own.map(|token| TokenInfo {
+            used_by: survey::Proxies::of([token.holder.as_str()]),
+            ..token
+        });
+        own.into_iter().chain(uses.list()).collect()
+    });
+}
+
 /// Starts the tasks for traffic alarms, traffic history and traffic metrics.
 fn count_traffic(host: &Host, zone: &ZoneName, settings: &Settings, worlds: watch::Receiver<Arc<World>>) -> Result<Traffic> {
     let traffic = Traffic::new(zone.clone(), settings, host.plane.store.local().cloned());
@@ -274,7 +299,8 @@ fn count_traffic(host: &Host, zone: &ZoneName, settings: &Settings, worlds: watc
 
 /// The dependencies of the data-plane server.
 struct Proxies {
-    store: Arc<dyn Propose>,
+    registrar: Registrar,
+    hold: Hold,
     connections: Connections,
     worlds: watch::Receiver<Arc<World>>,
     generator: Arc<dyn Generator>,
@@ -285,7 +311,6 @@ struct Proxies {
     zone_acks: Option<Arc<dyn OtherZones>>,
     /// Counts requests for the rate limits that all zones share.
     quotas: Option<Arc<dyn Quotas>>,
-    in_pods: bool,
     scaler: Option<Scaler>,
     /// Additional HTTP routes to serve.
     more: axum::Router,
@@ -294,7 +319,8 @@ struct Proxies {
 /// Starts the data-plane server.
 async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxies: Proxies) -> Result<()> {
     let Proxies {
-        store,
+        registrar,
+        hold,
         connections,
         worlds,
         generator,
@@ -302,14 +328,9 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         traffic,
         zone_acks,
         quotas,
-        in_pods,
         scaler,
         more,
     } = proxies;
-    let registrar = Registrar {
-        in_pods,
-        ..Registrar::new(zone.clone(), host.plane.store.subscribe(), store)
-    };
     let insights = Insights::new(
         zone.clone(),
         &host.instance_id,
@@ -380,6 +401,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         traffic,
         tasks: host.tasks.clone(),
         require_token: true,
+        hold,
     };
     let views = host.plane.store.subscribe();
     host.tasks.spawn("insights", OnExit::Shutdown, |cancel| insights.run(views, cancel));
@@ -453,7 +475,7 @@ async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<
 }
 
 /// Builds the client of the global control plane.
-fn client(host: &Host, zone: &ZoneName, config: &Config) -> Result<KdsClient> {
+fn client(host: &Host, zone: &ZoneName, config: &Config) -> Result<(KdsClient, watch::Receiver<ClientStatus>)> {
     let ca_pem = match &config.global.ca_file {
         Some(file) => Some(read_pem(file).context("global.ca_file")?),
         None => None,
@@ -481,6 +503,6 @@ fn client(host: &Host, zone: &ZoneName, config: &Config) -> Result<KdsClient> {
             metrics,
         },
     )?;
-    host.watch_global(zone, status);
-    Ok(client)
+    host.watch_global(zone, status.clone());
+    Ok((client, status))
 }

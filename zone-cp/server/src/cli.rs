@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 use serde::Serialize;
+use ursa_plane::commands::{backup, restore, token};
 use ursa_runtime::version;
 
 /// The zone control plane of Ursa. It configures the zone's Envoys from the resources of the global control plane.
@@ -30,6 +31,13 @@ pub enum Command {
     },
     /// Print the CRDs for Kubernetes (YAML). The zone's Helm chart includes them.
     Crds,
+    /// Write an encrypted backup of a running zone control plane.
+    Backup(backup::Args),
+    /// Restore a backup into the empty data folder of the zone's first node.
+    Restore(restore::Args),
+    /// Issue an administrator's token without the API.
+    #[command(subcommand)]
+    Token(token::Command),
 }
 
 /// Settings that can also be given as flags.
@@ -38,9 +46,9 @@ pub struct Overrides {
     /// Name of the zone.
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
-    zone: Option<String>,
+    pub(crate) zone: Option<String>,
     /// Directory in which this node stores its data.
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    data_dir: Option<PathBuf>,
+    pub(crate) data_dir: Option<PathBuf>,
 }

@@ -1,9 +1,13 @@
 //! Configuration of the zone control plane: defaults < file < `URSA_…` < flags.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
-use ursa_model::ZoneName;
+use ursa_model::{Resource, ZoneName};
+use ursa_plane::commands::{NodeConfig, NodeSettings};
 use ursa_plane::config::{Cluster, Encryption, Events, History, Listen, Login, Node, Store, Tls};
 use ursa_runtime::{
     address::{self, host_port},
@@ -11,7 +15,7 @@ use ursa_runtime::{
 };
 use ursa_zone_kubernetes as kubernetes;
 
-use crate::{signing::vault, traffic};
+use crate::{cli::Overrides, recovery, signing::vault, traffic};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -54,7 +58,7 @@ pub struct Config {
 }
 
 /// The global control plane. Without addresses the zone works on its own.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Global {
     /// `host:port` of each global node. A URL (`grpcs://`, `https://`) is also accepted. The zone's
@@ -67,6 +71,46 @@ pub struct Global {
     /// File with the zone's token (`POST /tokens/zone` at the global). Read again at every connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
+    /// Whether the zone keeps a recovery kit at the global control plane: its server CA with the key, and its own resources without
+    /// Secrets. Default true. In Kubernetes there is no kit.
+    pub recovery_kit: bool,
+}
+
+impl Default for Global {
+    fn default() -> Self {
+        Self {
+            addresses: Vec::new(),
+            ca_file: None,
+            token_file: None,
+            recovery_kit: true,
+        }
+    }
+}
+
+impl NodeConfig for Config {
+    const PROGRAM: &str = "zone-cp";
+
+    fn read(file: Option<&Path>, data_dir: Option<&Path>, is_checked: bool) -> anyhow::Result<NodeSettings> {
+        let overrides = Overrides {
+            zone: None,
+            data_dir: data_dir.map(Path::to_owned),
+        };
+        let config = config::load::<Self>(file, overrides)?;
+        let config = if is_checked { config.validate()? } else { config };
+        Ok(NodeSettings {
+            zone: Some(config.zone),
+            data_dir: config.data_dir,
+            id: config.node.id,
+            cluster: config.cluster,
+            api: config.api.address,
+            tls: config.tls,
+            encryption: config.encryption,
+        })
+    }
+
+    fn is_transient(resource: &Resource) -> bool {
+        recovery::is_transient(resource)
+    }
 }
 
 impl Default for Config {

@@ -280,7 +280,7 @@ fn issue(basis: &Basis, ca: &CertificateAuthority, now: OffsetDateTime) -> Resul
     })
 }
 
-fn expiry(identity: &MeshIdentity) -> Duration {
+pub(crate) fn expiry(identity: &MeshIdentity) -> Duration {
     identity
         .expiry()
         .map_or(DEFAULT_EXPIRY, |e| if e.0.is_zero() { DEFAULT_EXPIRY } else { e.0.max(MIN_EXPIRY) })

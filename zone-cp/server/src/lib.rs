@@ -26,6 +26,7 @@ pub mod monitoring;
 pub mod proxy_metrics;
 pub mod quotas;
 pub mod reconcile;
+pub mod recovery;
 pub mod resolve;
 pub mod scale_from_zero;
 pub mod signing;

@@ -30,6 +30,7 @@ use crate::{
     issuer::Issuer,
     key_sets::{Fetcher, by_https},
     leases::Leases,
+    recovery,
     resolve::Resolver,
     signing::{Sign, Signing},
     to_store::Propose,
@@ -157,6 +158,9 @@ impl Reconciler {
                     ops.extend(fleet::upkeep(&view, Timestamp::now()));
                 }
                 places_checked = view.revision();
+                if checks_all {
+                    ops.extend(recovery::expired_roots(&world, &view, Timestamp::now()));
+                }
                 let calls = self.connections.take_calls();
                 ops.extend(called::ops(&world, &calls, day(Timestamp::now()), checks_all));
                 self.tell_new(problems, &mut known_problems);

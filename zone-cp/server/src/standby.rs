@@ -18,7 +18,7 @@ use ursa_runtime::{
     Backoff, ReadinessGuard,
     address::host_port,
     lease::{Deadline, within},
-    tasks::{ExitStatus, OnExit, StopReason},
+    tasks::{ExitStatus, OnExit, StopReason, Tasks},
 };
 use ursa_store::{MemberChange, Role, Store};
 
@@ -148,13 +148,17 @@ pub fn keep(host: &Host) {
         tokio::select! {
             biased;
             () = cancel.cancelled() => {}
-            () = replaced => run.stop(StopReason::Ended { task: ACTIVE.to_owned() }),
+            () = replaced => restart(&run),
         }
     });
 }
 
-/// Whether the tasks stopped because another node became active, and none of them is still running. This node can then restart as a
-/// standby.
+/// Stops all tasks, so that the control plane starts again within this process.
+pub(crate) fn restart(tasks: &Tasks) {
+    tasks.stop(StopReason::Ended { task: ACTIVE.to_owned() });
+}
+
+/// Whether the tasks stopped for a restart, as when another node became active, and none of them is still running.
 pub fn stands_by(status: &ExitStatus) -> bool {
     matches!(&status.reason, StopReason::Ended { task } if task == ACTIVE) && status.still_running.is_empty() && !status.forced
 }

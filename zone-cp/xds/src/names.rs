@@ -16,6 +16,9 @@ pub const OUTBOUND_PASSTHROUGH: &str = "self_transparentproxy_passthrough_outbou
 /// destination IP address follows the prefix.
 pub const WANTED: &str = "wanted:";
 
+/// The secret with the trust bundles of all trust domains.
+pub const TRUST_BUNDLE: &str = "system_trust_bundle";
+
 /// The last part of the name of a filter whose version says which callers its chain admits.
 pub const GUARD: &str = "/callers";
 

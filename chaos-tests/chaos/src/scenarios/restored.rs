@@ -19,7 +19,7 @@ const LATER: &str = "after-backup";
 const NEW: &str = "after-restore";
 
 /// The warning that zones log when the restored control plane lacks resources.
-const ALLOWED: [Allowed; 1] = [Allowed {
+pub(super) const ALLOWED: [Allowed; 1] = [Allowed {
     process: "zone-",
     text: "their deletion is pending",
     reason: "the new global lacks what was made after the backup",
@@ -52,23 +52,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
         .collect::<anyhow::Result<_>>()?;
     everywhere(&zones, &later, 200).await?;
 
-    outage::kill_globals(demo).await?;
-    // Keep the old data folders until the end, for analysis after a failure.
-    let lost = demo.topology.globals.iter().map(|g| Wiped::begin(&places.data.join(g.name())));
-    let _lost: Vec<Wiped> = lost.collect::<anyhow::Result<_>>()?;
-    let restore = ["restore", "--from", &file, "--identity", &key, "--config", &config];
-    let said = places.operate(&restore).await?;
-    demo.report.note(said.lines().next().unwrap_or_default());
-    demo.fleet.restart(&first)?;
-    demo.fleet.wait_ready(&first, START).await?;
-    for global in demo.topology.globals.iter().skip(1) {
-        places.reconfigure(&global.name(), |config| config["cluster"]["first_start"] = json!("wait"))?;
-        demo.fleet.restart(&global.name())?;
-    }
-    for global in demo.topology.globals.iter().skip(1) {
-        demo.fleet.wait_ready(&global.name(), START).await?;
-    }
-    let standing = cluster::whole(demo).await?;
+    let standing = lose_and_restore(demo, &file, &key).await?;
     demo.report.check(
         "a new global of three nodes stands, with the old tokens and certificates",
         demo.global()?.get(&later).await?.status == http::StatusCode::NOT_FOUND,
@@ -97,6 +81,28 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     everywhere(&zones, &later, 404).await?;
     demo.report.note("confirmed: it is gone in every zone");
     Ok(())
+}
+
+/// Destroys all nodes of the global control plane with their data, and starts new ones from the backup `file`, which `key` opens.
+pub(super) async fn lose_and_restore(demo: &mut Demo, file: &str, key: &str) -> anyhow::Result<cluster::Standing> {
+    let (places, first) = (demo.places.clone(), demo.topology.globals.first().context("a global")?.name());
+    let config = places.config_file(&first).display().to_string();
+    outage::kill_globals(demo).await?;
+    let lost = demo.topology.globals.iter().map(|g| Wiped::begin(&places.data.join(g.name())));
+    let _lost: Vec<Wiped> = lost.collect::<anyhow::Result<_>>()?;
+    let restore = ["restore", "--from", file, "--identity", key, "--config", &config];
+    let said = places.operate(&restore).await?;
+    demo.report.note(said.lines().next().unwrap_or_default());
+    demo.fleet.restart(&first)?;
+    demo.fleet.wait_ready(&first, START).await?;
+    for global in demo.topology.globals.iter().skip(1) {
+        places.reconfigure(&global.name(), |config| config["cluster"]["first_start"] = json!("wait"))?;
+        demo.fleet.restart(&global.name())?;
+    }
+    for global in demo.topology.globals.iter().skip(1) {
+        demo.fleet.wait_ready(&global.name(), START).await?;
+    }
+    cluster::whole(demo).await
 }
 
 /// Waits until every zone answers a GET of `path` with `status`.

@@ -518,10 +518,9 @@ impl Tester {
         println!("  restore the global control plane");
         let mut keeping = BTreeSet::new();
         for zone in ZONES {
-            // A zone takes what the backup has, and keeps what the backup lacks.
-            let mut copies = Self::copies(&self.model, zone);
-            keeping.extend(copies.keys().any(|key| !self.backup.contains_key(key)).then_some(zone));
-            copies.extend(self.backup.clone());
+            // A zone keeps all its copies until the operator decides.
+            let copies = Self::copies(&self.model, zone);
+            keeping.extend((copies != self.backup).then_some(zone));
             self.model.outdated.insert(zone, copies);
         }
         (self.rollout, self.model.rolling, self.model.reached) = (None, Changes::new(), Vec::new());
@@ -541,7 +540,7 @@ impl Tester {
                 let findings = tester.findings(&["failed", "warning"]).await?;
                 let names_them = findings
                     .iter()
-                    .any(|finding| finding.contains("deletion") && finding.contains(zone));
+                    .any(|finding| finding.contains("still apply") && finding.contains(zone));
                 Ok((!names_them).then(|| format!("`ursactl check` does not name them: {findings:?}")))
             };
             self.insist(Judge::Check, format!("the pending deletions of {zone}"), &patience, is_silent)

@@ -87,7 +87,7 @@ fn render(held: &ZoneAnswers, holder: Option<&str>, width: Option<usize>, paint:
     for zone in &held.zones {
         for item in &zone.items {
             let title = match item.is_secret() {
-                true => format!("{} {}/{}", item.kind, item.mesh, item.name).replace(" /", " "),
+                true => item.with_change(&format!("{} {}/{}", item.kind, item.mesh, item.name).replace(" /", " ")),
                 false => item.title(),
             };
             holders.entry((!item.directs_calls(), title)).or_default().insert(&zone.zone);
@@ -105,7 +105,9 @@ fn render(held: &ZoneAnswers, holder: Option<&str>, width: Option<usize>, paint:
         ));
     }
     let only = holder.map(|zone| format!(" --in {zone}")).unwrap_or_default();
-    lines.push(format!("To delete them:       ursactl zone deletions global --confirm{only}"));
+    let has_backup = held.zones.iter().flat_map(|zone| &zone.items).any(|item| item.in_backup.is_some());
+    let purpose = if has_backup { "To use the backup:" } else { "To delete them:" };
+    lines.push(format!("{purpose:<22}ursactl zone deletions global --confirm{only}"));
     lines.push(format!(
         "To store them again:  ursactl zone deletions global --restore --in {}",
         fullest.zone
@@ -127,9 +129,12 @@ fn render(held: &ZoneAnswers, holder: Option<&str>, width: Option<usize>, paint:
 }
 
 /// Confirms the pending deletions in one zone or in all. If `confirms` is false, it lets the zones keep their copies.
-pub(super) fn decide(client: &mut Client, holder: Option<&str>, confirms: bool, kind: Option<&str>) -> Result<()> {
+pub(super) fn decide(client: &mut Client, holder: Option<&str>, confirms: bool, kind: Option<&str>, force: bool) -> Result<()> {
     let action = if confirms { "/_confirm" } else { "/_keep" };
-    let held: ZoneAnswers = post(client, &path(action, &[("zone", holder), ("type", kind)]))?;
+    let held: ZoneAnswers = post(
+        client,
+        &path(action, &[("zone", holder), ("type", kind), ("force", force.then_some("true"))]),
+    )?;
     let count = |zone: &HeldResources| if confirms { zone.confirmed } else { zone.count };
     let zones = listed(held.zones.iter().filter(|zone| count(zone) > 0).map(|zone| &zone.zone));
     let total: usize = held.zones.iter().map(count).sum();

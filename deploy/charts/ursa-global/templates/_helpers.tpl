@@ -16,6 +16,12 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- /* The settings that are the same for all nodes. They do not contain the number of replicas, so that scaling restarts nobody. */ -}}
 {{- define "settings" -}}
 {{- $settings := deepCopy .Values.config -}}
+{{- if .Values.production -}}
+{{- if not (and .Values.backup.recipients .Values.encryption.existingSecret (ge (int .Values.replicas) 3)) -}}
+{{- fail "production needs at least three replicas, and two keys that you keep: backup.recipients={age1...} from `global-cp backup keys --out backup-key`, and encryption.existingSecret=ursa-key from `kubectl create secret generic ursa-key --from-literal=key=$(openssl rand -base64 32)`" -}}
+{{- end -}}
+{{- $_ := set $settings "login" (mergeOverwrite (dict "anonymous_reads" false) (default dict $settings.login)) -}}
+{{- end -}}
 {{- if .Values.tls.existingSecret -}}
 {{- $_ := set $settings "tls" (dict "cert_file" "/etc/ursa/tls/tls.crt" "key_file" "/etc/ursa/tls/tls.key" "ca_file" "/etc/ursa/tls/ca.crt") -}}
 {{- end -}}

@@ -1,7 +1,7 @@
 {{- /* Backups on a schedule. Their labels are not those of the control plane: its Services must not select their Pods, and whoever removes its volumes by
      label must not remove its backups. */ -}}
 {{- with .Values.backup }}
-{{- if .schedule }}
+{{- if or .schedule (and $.Values.production .recipients) }}
 {{- $name := printf "%s-backup" (include "set" $) }}
 {{- if not .recipients }}
 {{- fail "backup.schedule is set and backup.recipients is empty: a backup holds every Secret of the mesh, so it is always encrypted. Make a key with `global-cp backup keys --out backup-key`, keep that file, and set backup.recipients={age1...} to what the command prints" }}
@@ -32,7 +32,7 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels: {{- toYaml $labels | nindent 4 }}
 spec:
-  schedule: {{ .schedule | quote }}
+  schedule: {{ .schedule | default "17 3 * * *" | quote }}
   timeZone: Etc/UTC
   concurrencyPolicy: Forbid
   startingDeadlineSeconds: 3600

@@ -23,6 +23,12 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $common := printf "%s.%s.svc" (include "service" .) .Release.Namespace -}}
 {{- $names := concat (list $host (printf "%s.cluster.local" $host) $common (printf "%s.cluster.local" $common)) (default list $tls.extra_sans) | uniq -}}
 {{- $_ := set $settings "tls" (merge (dict "extra_sans" $names) $tls) -}}
+{{- if .Values.production -}}
+{{- if or (lt (int .Values.controlPlane.replicas) 2) (and .Values.ingress.enabled (lt (int .Values.ingress.replicas) 2)) -}}
+{{- fail "production needs at least 2 for controlPlane.replicas and for ingress.replicas" -}}
+{{- end -}}
+{{- $_ := set $settings "login" (mergeOverwrite (dict "anonymous_reads" false) (default dict $settings.login)) -}}
+{{- end -}}
 {{- $_ := set $settings "zone" .Values.controlPlane.zone -}}
 {{- $_ := set $settings "data_dir" "/data" -}}
 {{- $_ := set $settings "kubernetes" (dict "enabled" true "namespace" .Release.Namespace "account" (include "name" .) "service" (include "name" .) "sidecar_image" (printf "%s:%s" .Values.dataPlane.image.repository (default .Chart.AppVersion .Values.dataPlane.image.tag)) "container_patches" (default list .Values.dataPlane.containerPatches)) -}}

@@ -33,6 +33,9 @@ pub struct ZoneChecks {
     /// The resources that the zone holds although the global control plane lacks them, in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<String>,
+    /// The findings of the production checklist about the zone's control plane.
+    #[serde(default)]
+    pub production: Vec<Finding>,
 }
 
 impl Report {
@@ -124,7 +127,13 @@ mod tests {
 
     fn zone(name: &str, of_mesh: Vec<Check>, own: Vec<Check>) -> ZoneChecks {
         let (zone, held) = (name.to_owned(), None);
-        ZoneChecks { zone, of_mesh, own, held }
+        ZoneChecks {
+            zone,
+            of_mesh,
+            own,
+            held,
+            production: Vec::new(),
+        }
     }
 
     fn offline(zone: &str) -> Missing {
@@ -134,6 +143,7 @@ mod tests {
 
     fn merged(checks: Vec<Check>, zones: Vec<ZoneChecks>, missing: Vec<Missing>) -> (Verdict, Vec<String>) {
         let mut report = Report {
+            checks_production: false,
             verdict: Verdict::Ok,
             checks,
             zones: Vec::new(),

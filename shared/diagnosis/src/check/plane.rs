@@ -4,6 +4,7 @@
 use ursa_api::{
     cluster::{ClusterView, MemberView},
     deletions::{DeletionList, DeletionsView, HeldResource, HeldResources},
+    tokens::TokenInfo,
 };
 use ursa_model::Timestamp;
 use ursa_pki::Bundle;
@@ -33,6 +34,9 @@ pub struct PlaneState {
     pub ca_pem: String,
     /// The findings of checks that the program runs itself, such as those of a Kubernetes cluster.
     pub more: Vec<Check>,
+    /// In a zone: the tokens that the zone and its connected proxies use.
+    pub tokens_in_use: Vec<TokenInfo>,
+    pub settings: super::production::Settings,
 }
 
 /// Runs all checks of a control plane.
@@ -229,10 +233,14 @@ fn held(held: &HeldResources) -> Vec<Finding> {
         true => Verdict::Failed,
         false => Verdict::Warning,
     };
-    let message = format!(
-        "Resources that the global control plane lacks still apply, and their deletion is pending: {}",
-        held_titles(held)
-    );
+    let titles = held_titles(held);
+    if held.items.iter().any(|item| item.in_backup.is_some()) {
+        let message = format!("Changes that the backup of the global control plane lacks still apply: {titles}");
+        let advice = "`ursactl zone deletions` lists them. At the global control plane, `ursactl zone deletions global --restore --in ZONE` \
+                      stores them again, and `ursactl zone deletions global --confirm` goes back to the backup";
+        return vec![Finding::new(verdict, message, advice)];
+    }
+    let message = format!("Resources that the global control plane lacks still apply, and their deletion is pending: {titles}");
     let advice = "`ursactl zone deletions` lists them. `ursactl zone deletions global --confirm` deletes them. At the global control plane, \
                   `ursactl zone deletions global --restore --in ZONE` stores them again";
     vec![Finding::new(verdict, message, advice)]

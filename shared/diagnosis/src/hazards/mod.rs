@@ -15,6 +15,7 @@ mod authorization;
 mod identities;
 mod plain_text;
 mod ports;
+mod production;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ mod tests;
 pub(crate) use authorization::{Authorization, Outcome};
 pub use identities::of_changes;
 pub(crate) use ports::{Denials, Entrance, Port, checks_tokens, is_http};
+pub(crate) use production::for_production;
 pub use survey::Survey;
 
 /// Maximum number of findings of one check.

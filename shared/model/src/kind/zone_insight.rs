@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Spec, common::validate_len};
-use crate::validate::Violations;
+use crate::{capabilities::Release, validate::Violations};
 
 /// The state of a zone's connection to the global control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,6 +163,18 @@ impl ZoneInsight {
         self.subscriptions
             .iter()
             .any(|s| s.connect_time.is_some() && s.disconnect_time.is_none())
+    }
+
+    /// Returns the release that the zone ran at its last connection. 0.3 stands for the older ones too. Returns `None` for Kuma.
+    pub fn release(&self) -> Option<Release> {
+        let version = self.subscriptions.last().and_then(|last| last.version.as_ref()?.kuma_cp.as_ref());
+        let by_features = match (self.ursa_closed_guards, self.ursa_request_rules) {
+            (true, _) => Release::V0_5,
+            (false, true) => Release::V0_4,
+            (false, false) => Release::V0_3,
+        };
+        let reported = version.and_then(|version| Release::of_control_plane(&version.version));
+        self.ursa_progress.as_ref().map(|_| reported.unwrap_or(by_features))
     }
 }
 

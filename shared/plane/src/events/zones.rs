@@ -263,6 +263,10 @@ impl<A: ZoneAuth> ZoneAuth for Watched<A> {
             }
         })
     }
+
+    fn revoked(&self, token: &str, accepted: time::OffsetDateTime) -> Option<Denied> {
+        self.auth.revoked(token, accepted)
+    }
 }
 
 #[cfg(test)]

@@ -5,27 +5,54 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use ursa_api::tokens::TokenInfo;
 use ursa_diagnosis::{
     Finding,
     check::{
         Check,
         plane::{self, PlaneState},
+        production, tokens,
     },
 };
 use ursa_model::{Resource, ZoneName};
 use ursa_questions::question::{self, HeldAction, NoAnswer, Question, Respondent};
 use ursa_rest::PlaneSource;
-use ursa_runtime::clock::ClockError;
+use ursa_runtime::{SharedRegistry, clock::ClockError};
 use ursa_state::Role;
 use ursa_traffic::Query;
 
-use super::Host;
-use crate::{Plane, pending_deletions::PendingDeletions};
+use super::{Host, HostConfig};
+use crate::{Plane, backup, pending_deletions::PendingDeletions, tokens::WatchedTokens};
 
 /// The checks that the program has added, with their names.
 pub(super) type AddedChecks = Arc<Mutex<Vec<(&'static str, Box<dyn Fn() -> Vec<Finding> + Send>)>>>;
 
+pub(super) fn production_settings(config: &HostConfig) -> production::Settings {
+    let encryption = &config.encryption;
+    let has_file = encryption.key_file.as_ref().is_some_and(|file| !file.starts_with(&config.data_dir));
+    production::Settings {
+        anonymous_reads: config.login.anonymous_reads,
+        has_own_key: encryption.enabled && (has_file || encryption.key.is_some()),
+        ..production::Settings::default()
+    }
+}
+
+/// Registers the metrics about the expiry of tokens, and returns their source.
+pub(super) fn watch_tokens(plane: &Plane, registry: &SharedRegistry) -> WatchedTokens {
+    let tokens = WatchedTokens {
+        plane: plane.clone(),
+        in_use: Arc::default(),
+    };
+    registry.lock().register_collector(Box::new(tokens.clone()));
+    tokens
+}
+
 impl Host {
+    /// Sets the source of the tokens that the zone and its proxies use. Only the first call has an effect.
+    pub fn show_tokens(&self, in_use: impl Fn() -> Vec<TokenInfo> + Send + Sync + 'static) {
+        let _is_first = self.tokens.in_use.set(Box::new(in_use)).is_ok();
+    }
+
     /// Adds a check to `GET /_health`. In a zone, the global control plane shows its findings too. `check` must not block.
     pub fn add_check(&self, name: &'static str, check: impl Fn() -> Vec<Finding> + Send + 'static) {
         self.added_checks.lock().push((name, Box::new(check)));
@@ -34,13 +61,22 @@ impl Host {
     pub(super) fn plane_source(&self) -> PlaneSource {
         let (status, pending, added) = (self.shown.clone(), self.pending_deletions.clone(), self.added_checks.clone());
         let (role, ca_pem) = (self.plane.role, self.tls.ca_pem().to_owned());
+        let (watched, settings) = (self.tokens.clone(), self.production.clone());
         Arc::new(move || {
             let mut state = PlaneState {
                 cluster: status.view(),
                 ca_pem: ca_pem.clone(),
                 more: added.lock().iter().flat_map(|(name, check)| Check::all(name, check())).collect(),
+                tokens_in_use: watched.in_use(),
+                settings: production::Settings {
+                    last_backup: backup::last(&watched.plane.store.view()),
+                    ..settings.clone()
+                },
                 ..PlaneState::default()
             };
+            let now = time::OffsetDateTime::now_utc().unix_timestamp();
+            let expiring = [&state.tokens_in_use, &watched.of_users()].map(|watched| tokens::findings(watched, now));
+            state.more.extend(Check::all("tokens", expiring.concat()));
             let clocks = state.cluster.iter().flat_map(|cluster| plane::clocks(cluster, ClockError::new));
             state.more.extend(Check::all("clocks", clocks.collect()));
             let pending = pending.clone();
@@ -94,6 +130,10 @@ impl Respondent for ZoneAnswers {
                     let checks = ursa_rest::zone_checks(&plane, &state, &zone, mesh.as_deref()).await;
                     answer(zone, serde_json::to_vec(&checks))
                 })
+            }
+            Question::Tokens => {
+                let state = (self.state)();
+                Box::pin(async move { answer(zone, serde_json::to_vec(&state.await.tokens_in_use)) })
             }
             Question::Held { action, .. } => {
                 let held = self.pending.held(&zone, action);

@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
-use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources};
+use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources, InBackup};
 use ursa_model::{Kind, Resource, ResourceKey, drain, labels, share};
 use ursa_questions::question::HeldAction;
 use ursa_state::View;
-use ursa_sync::{deletions::GLOBAL, receiver::Wait, rollout_record::RolloutRecord};
+use ursa_sync::{
+    deletions::{GLOBAL, PendingDeletionInfo},
+    receiver::Wait,
+    rollout_record::RolloutRecord,
+};
 
 use super::{MAX_NAMES, PendingDeletions};
 
@@ -15,10 +19,19 @@ const MAX_EXPORTED: usize = 5_000;
 /// An export ends after the resource with which its labels and specs reach this size in bytes.
 const MAX_EXPORTED_BYTES: usize = 2 * 1024 * 1024;
 
-/// Returns a description of each of these resources that is still stored, with the resource.
-pub(super) fn describe<'a>(view: &'a View, keys: impl Iterator<Item = &'a ResourceKey>) -> Vec<(HeldResource, &'a Arc<Resource>)> {
+/// Describes the first `limit` pending changes of each kind. Each comes with the stored resource, or else with the backup's version.
+pub(super) fn describe(view: &View, pending: &[PendingDeletionInfo], limit: usize) -> Vec<(HeldResource, Arc<Resource>)> {
     let rollouts: Vec<RolloutRecord> = view.list(Kind::Config).filter_map(|config| RolloutRecord::of(config)).collect();
-    let one = |resource: &'a Arc<Resource>| {
+    let one = |(of_kind, key): (&PendingDeletionInfo, &ResourceKey)| {
+        let (shared, in_backup) = match (view.get(key), of_kind.from_backup.get(key)) {
+            (Some(stored), older) => (stored.clone(), older.map(|_| InBackup::Older)),
+            (None, Some(old)) => (
+                Arc::new(Resource::unstored(key.clone(), old.labels.clone(), old.spec.clone())),
+                Some(InBackup::DeletedSince),
+            ),
+            (None, None) => return None,
+        };
+        let resource = &shared;
         // A zone gives both labels to its resources. A user of the global control plane may set the zone alone.
         let zone = resource.zone().filter(|_| resource.label(labels::ENV).is_some());
         let sender = rollouts.iter().find(|rollout| zone.is_none() && rollout.changes(resource)).cloned();
@@ -34,11 +47,15 @@ pub(super) fn describe<'a>(view: &'a View, keys: impl Iterator<Item = &'a Resour
             zone: zone.unwrap_or_default().to_owned(),
             rollout: rollout.or_else(|| resource.label(share::LABEL).map(|_| String::new())),
             drain,
+            in_backup,
             content: None,
         };
-        (held, resource)
+        Some((held, shared))
     };
-    keys.filter_map(|key| view.get(key)).map(one).collect()
+    let keys = pending
+        .iter()
+        .flat_map(|of_kind| of_kind.keys.iter().take(limit).map(move |key| (of_kind, key)));
+    keys.filter_map(one).collect()
 }
 
 impl PendingDeletions {
@@ -50,7 +67,13 @@ impl PendingDeletions {
         };
         let Some(deletions) = self.deletions.get() else { return held };
         let (pending, view) = (deletions.list(), self.plane.store.view());
-        let mut all = describe(&view, pending.iter().flat_map(|of_kind| &of_kind.keys));
+        let mut all = describe(&view, &pending, usize::MAX);
+        held.of_zones = all
+            .iter()
+            .map(|(item, _)| &item.zone)
+            .filter(|zone| !zone.is_empty())
+            .cloned()
+            .collect();
         held.count = all.len();
         held.needs_decision = pending.iter().any(|of_kind| of_kind.kept || of_kind.wait != Wait::Grace);
         match action {

@@ -1,8 +1,10 @@
-//! Issues tokens, and enrols machines.
+//! Issues, lists and revokes tokens, and enrols machines.
 mod enrolments;
+pub(crate) mod records;
+mod revocation;
 mod tokens;
 
 pub(crate) fn routes() -> Vec<crate::Route> {
-    let all = [enrolments::routes(), tokens::routes()];
+    let all = [enrolments::routes(), tokens::routes(), records::routes(), revocation::routes()];
     all.into_iter().flatten().collect()
 }

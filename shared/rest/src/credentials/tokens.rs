@@ -6,10 +6,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use axum::response::IntoResponse;
+use futures::future::OptionFuture;
 use serde::Deserialize;
 use time::OffsetDateTime;
 use tokio::task::spawn_blocking;
 use tracing::error;
+use ursa_api::tokens::NodeAddresses;
 use ursa_backend::{fleet, keys};
 use ursa_model::{
     Kind, ResourceKey, Violations,
@@ -17,11 +19,13 @@ use ursa_model::{
     kind::access_role::{Access, Action, token_tags},
     name,
 };
-use ursa_pki::token::{self, Claims, DataplaneClaims, Family, IssueError, Issued, UnverifiedClaims, UserClaims, ZoneClaims, stored::NoKey};
+use ursa_pki::token::{
+    self, Claims, DataplaneClaims, Family, IssueError, Issued, UnverifiedClaims, UserClaims, Validated, ZoneClaims, stored::NoKey,
+};
 use ursa_runtime::error::Chain;
 
 use crate::access::{User, audit};
-use crate::base::{Error, RawAnswer};
+use crate::base::{Answer, Error, RawAnswer, ok};
 use crate::routes;
 use crate::routing::{Call, Input, Route};
 
@@ -33,7 +37,7 @@ pub(super) const DEFAULT_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 36
 pub(super) const MACHINE_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) fn routes() -> Vec<Route> {
-    routes! { [tag: "Access", lenient: true, media: ["text/plain"]]
+    let mut routes = routes! { [tag: "Access", lenient: true, media: ["text/plain"]]
         /// Issue a token for a proxy
         POST "/tokens/dataplane" => dataplane, AnyRole("generate dataplane token"),
             condition: "The role needs GENERATE_DATAPLANE_TOKEN for the mesh and the tags.",
@@ -47,7 +51,12 @@ pub(super) fn routes() -> Vec<Route> {
             example: r#"{"name": "jane", "groups": ["shop"], "validFor": "24h"}"#;
         /// Exchange a valid zone or proxy token for a new one
         POST "/tokens/renew" => renew, Public, example: r#"{"token": "eyJ…"}"#;
-    }
+    };
+    routes.extend(routes! { [tag: "Nodes"]
+        /// The nodes of this control plane, for the holder of a valid zone or proxy token
+        POST "/tokens/nodes" => nodes, Public, example: r#"{"token": "eyJ…"}"#;
+    });
+    routes
 }
 
 /// The claims and the lifetime of a proxy's token.
@@ -178,47 +187,60 @@ struct RenewalRequest {
     token: String,
 }
 
+/// A zone or a proxy that has shown a valid token.
+enum Holder {
+    Zone(Validated<ZoneClaims>),
+    Proxy(Validated<DataplaneClaims>),
+}
+
+/// Checks the token in a request's body. Returns its holder and its lifetime.
+async fn holder(call: &Call, body: Input<RenewalRequest>) -> Result<(Holder, Duration), Error> {
+    let shown = body.fields(call).await?.token;
+    let (shown, now) = (shown.trim(), OffsetDateTime::now_utc());
+    let claimed = UnverifiedClaims::of(shown).ok_or_else(|| Error::invalid_field(INVALID, "token", "is not a zone or proxy token"))?;
+    let holder = if claimed.kind == token::Kind::Zone {
+        let known = keys::known(&call.catalog, &Family::zone(), "");
+        token::validate(shown, &known.keys, &known.revoked, now).map(Holder::Zone)
+    } else {
+        let known = keys::known(&call.catalog, &Family::dataplane(&claimed.mesh), &claimed.mesh);
+        token::validate::<DataplaneClaims>(shown, &known.keys, &known.revoked, now).and_then(|valid| match &valid.claims.machine {
+            Some(machine) if !fleet::holds_place(&call.catalog.durable, machine) => Err(token::Error::Revoked { jti: valid.jti }),
+            _ => Ok(Holder::Proxy(valid)),
+        })
+    };
+    let holder = holder.map_err(|reason| {
+        audit::token_refused(call.caller.peer, &call.method, call.uri.path(), &reason);
+        Error::unauthenticated()
+    })?;
+    Ok((holder, claimed.life))
+}
+
 /// `POST /tokens/renew`: exchanges a valid zone or proxy token for a new one with the same claims and lifetime. No other token is needed.
 async fn renew(call: Call, body: Input<RenewalRequest>) -> RawAnswer {
-    let shown = body.fields(&call).await?.token;
-    let claimed =
-        UnverifiedClaims::of(shown.trim()).ok_or_else(|| Error::invalid_field(INVALID, "token", "is not a zone or proxy token"))?;
-    match claimed.kind {
-        token::Kind::Zone => renewed::<ZoneClaims>(&call, shown.trim(), Family::zone(), claimed, |claims| Some(claims.zone.clone())).await,
-        _ => {
-            let family = Family::dataplane(&claimed.mesh);
-            renewed::<DataplaneClaims>(&call, shown.trim(), family, claimed, |claims| {
-                let holds_place = |machine: &str| fleet::holds_place(&call.catalog.durable, machine);
-                let is_valid = claims.machine.as_deref().is_none_or(holds_place);
-                is_valid.then(|| format!("{}/{}", claims.mesh, claims.name))
-            })
-            .await
+    match holder(&call, body).await? {
+        (Holder::Zone(Validated { claims, jti, .. }), life) => {
+            let subject = format!("{}, in the place of {jti}", claims.zone);
+            issue(&call, Family::zone(), String::new(), claims, life, subject).await
+        }
+        (Holder::Proxy(Validated { claims, jti, .. }), life) => {
+            let subject = format!("{}/{}, in the place of {jti}", claims.mesh, claims.name);
+            issue(&call, Family::dataplane(&claims.mesh), claims.mesh.clone(), claims, life, subject).await
         }
     }
 }
 
-/// Issues a new token to replace the token `shown`. `subject` returns the name of the token's holder, or `None` if that holder is no longer
-/// allowed to have a token.
-async fn renewed<C: Claims + Send + 'static>(
-    call: &Call,
-    shown: &str,
-    family: Family,
-    claimed: UnverifiedClaims,
-    subject: impl FnOnce(&C) -> Option<String>,
-) -> RawAnswer {
-    let secrets = keys::of_family(&call.catalog, &family, &claimed.mesh);
-    let known = family.read(keys::named(&secrets));
-    let valid = token::validate::<C>(shown, &known.keys, &known.revoked, OffsetDateTime::now_utc());
-    let valid = valid.and_then(|valid| match subject(&valid.claims) {
-        Some(subject) => Ok((valid, subject)),
-        None => Err(token::Error::Revoked { jti: valid.jti }),
-    });
-    let (valid, subject) = valid.map_err(|reason| {
-        audit::token_refused(call.caller.peer, &call.method, call.uri.path(), &reason);
-        Error::unauthenticated()
-    })?;
-    let subject = format!("{subject}, in the place of {}", valid.jti);
-    issue(call, family, claimed.mesh, valid.claims, claimed.life, subject).await
+/// `POST /tokens/nodes`: tells a zone or a proxy the nodes of this control plane. It works even if `GET /cluster` needs a user's token.
+async fn nodes(call: Call, body: Input<RenewalRequest>) -> Answer<NodeAddresses> {
+    holder(&call, body).await?;
+    let state = OptionFuture::from(call.api().plane.as_ref().map(|state| state())).await;
+    let members = state
+        .and_then(|state| state.cluster)
+        .into_iter()
+        .flat_map(|cluster| cluster.members);
+    let nodes = members
+        .map(|member| (member.id, member.address))
+        .filter(|(_, address)| !address.is_empty());
+    ok(&NodeAddresses { nodes: nodes.collect() })
 }
 
 pub(super) fn refuse(found: Violations) -> Result<(), Error> {
@@ -290,6 +312,7 @@ pub(super) async fn sign<C: Claims + Send + 'static>(
     });
     match signed.await {
         Ok(Ok(issued)) => {
+            super::records::record(call, &issued.token).await?;
             audit::token_issued(
                 &call.caller,
                 &C::KIND,

@@ -5,11 +5,14 @@ use futures::future::{OptionFuture, join, join3};
 use ursa_backend::{Backend, Freshness};
 use ursa_diagnosis::{
     Finding, Verdict,
-    check::{self, Check, Report, ZoneChecks, plane},
+    check::{self, Check, Report, ZoneChecks, plane, production},
     incident, service_calls,
     services::Services,
 };
-use ursa_model::Timestamp;
+use ursa_model::{
+    Timestamp,
+    kind::access_role::{Access, Action},
+};
 use ursa_questions::{question::Question, survey::Survey};
 use ursa_state::Catalog;
 use ursa_traffic::Query;
@@ -26,7 +29,7 @@ const MAX_OBJECT_EVENTS: usize = 5000;
 pub(super) fn routes() -> Vec<Route> {
     routes! { [tag: "Inspect", query: [MESH]]
         /// Checks of zones, proxies, calls and rollouts, and the worst verdict
-        GET "/_health" => get, Reader;
+        GET "/_health" => get, Reader, query: [MESH, flag("production", "Also check the production checklist; this needs VIEW_CONTROL_PLANE_METADATA")];
         /// The state of each service, with its reason and its calls
         GET "/_health/services" => of_services, Reader;
     }
@@ -61,7 +64,13 @@ async fn of_mesh(backend: &dyn Backend, catalog: &Catalog, here: Option<&str>, m
 
 /// Runs all checks. A global control plane also asks its zones for their checks.
 async fn report(call: &Call, mesh: Option<&str>) -> Result<Report, Error> {
-    let api = call.api();
+    let (api, for_production) = (call.api(), call.query.flag("production")?);
+    if for_production {
+        call.require(
+            &[Action::Other(Access::ViewControlPlaneMetadata)],
+            "the settings of the control plane",
+        )?;
+    }
     let zones = api.backend.respondent().filter(|_| api.site.is_global()).map(async |zones| {
         let mesh = mesh.map(str::to_owned);
         Survey::<ZoneChecks>::ask(&*zones, Question::Checks { mesh }).await
@@ -73,11 +82,17 @@ async fn report(call: &Call, mesh: Option<&str>) -> Result<Report, Error> {
     )
     .await;
     let mut report = report?;
-    if let Some(own) = own {
-        report.add_own(plane::of(&own, Timestamp::now()));
+    if let Some(own) = &own {
+        report.add_own(plane::of(own, Timestamp::now()));
     }
-    if let Some(zones) = zones {
-        report.add_zones(&zones);
+    if let Some(zones) = &zones {
+        report.add_zones(zones);
+    }
+    if for_production {
+        let (catalog, mesh) = (call.catalog.clone(), mesh.map(str::to_owned));
+        let mut found: Vec<Finding> = own.iter().flat_map(|own| production::of_plane(own, Timestamp::now())).collect();
+        found.extend(judge(move || production::of_meshes(&catalog, mesh.as_deref())).await?);
+        report.add_production(found, zones.as_ref());
     }
     Ok(report)
 }
@@ -93,6 +108,7 @@ pub async fn zone_checks(backend: &dyn Backend, state: &PlaneSource, zone: &str,
         zone: zone.to_owned(),
         of_mesh: Vec::new(),
         own: plane::of(&own, Timestamp::now()),
+        production: production::of_plane(&own, Timestamp::now()),
         held: own.held.as_ref().filter(|held| held.count > 0).map(plane::held_titles),
     };
     match report {

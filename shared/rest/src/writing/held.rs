@@ -1,16 +1,17 @@
 //! The resources that zones hold although the global control plane lacks them, as after a restore. In a zone they are pending deletions.
 //!
-//! A restore treats the zone's answer as untrusted input: it passes the validation of every write, and it never replaces a stored resource.
+//! A restore treats the zone's answer as untrusted input: it passes the validation of every write, and it changes no resource that was
+//! written after the backup.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
-use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources, Restored};
+use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources, InBackup, Restored};
 use ursa_model::{
     Kind, ResourceKey, Timestamp,
     drain::{DRAINED, Shift},
     duration::GoDuration,
-    kind::Encoding,
+    kind::{Encoding, zone_insight::ZoneInsight},
     labels,
 };
 use ursa_questions::{
@@ -18,7 +19,7 @@ use ursa_questions::{
     survey::Survey,
 };
 use ursa_rollout::drain::{Drain, Goal, Phase, Record};
-use ursa_state::{Applied, Catalog};
+use ursa_state::{Applied, Catalog, Expect, Op};
 
 use super::changesets;
 use super::write::{Write, WriteId, commit_with};
@@ -34,7 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
         /// The resources that zones hold although this control plane lacks them
         GET "/zones/_held" => list, Reader, query: [ZONE], condition: "Only administrators see the names of secrets.";
         /// Delete the resources that zones hold
-        POST "/zones/_held/_confirm" => confirm, Admin(ACCESS), query: [ZONE, TYPE];
+        POST "/zones/_held/_confirm" => confirm, Admin(ACCESS), query: [ZONE, TYPE, flag("force", "Also for the resources of zones that have not reconnected")];
         /// Let zones keep the resources that they hold
         POST "/zones/_held/_keep" => keep, Admin(ACCESS), query: [ZONE];
         /// Store the resources that one zone holds
@@ -90,6 +91,33 @@ fn require_writes(call: &Call) -> Result<(), Error> {
     }
 }
 
+/// Refuses a confirmation while zones hold the resources of a zone that has not reconnected. It would take that zone's services and newest
+/// root certificate away from its callers.
+async fn require_owners(call: &Call, kind: Option<Kind>) -> Result<(), Error> {
+    if kind.is_some_and(|kind| !kind.descriptor().flags.across_zones() || kind.descriptor().policy.is_some()) {
+        return Ok(());
+    }
+    let is_online = |zone: &String| {
+        let insight = ResourceKey::new(Kind::ZoneInsight, "", zone)
+            .ok()
+            .and_then(|key| call.catalog.get(&key)?.spec::<ZoneInsight>().ok());
+        insight.is_some_and(|insight| insight.is_online())
+    };
+    let held = ask(call, selected(call)?, HeldAction::List).await.zones;
+    let absent: BTreeSet<&String> = held
+        .iter()
+        .flat_map(|held| &held.of_zones)
+        .filter(|zone| !is_online(zone))
+        .collect();
+    match absent.is_empty() {
+        true => Ok(()),
+        false => Err(Error::conflict(format_args!(
+            "calls to {} would fail, because these zones have not reconnected since the restore: wait for them, or force it if they are gone",
+            ursa_diagnosis::listed(absent)
+        ))),
+    }
+}
+
 async fn confirm(call: Call) -> Answer<Survey<HeldResources>> {
     let kind = match call.query.first("type") {
         "" => None,
@@ -98,6 +126,9 @@ async fn confirm(call: Call) -> Answer<Survey<HeldResources>> {
                 .map_err(|_| Error::bad_request(format_args!("there is no type {text:?}")))?,
         ),
     };
+    if call.catalog.durable.origin().is_some() && !call.query.flag("force")? {
+        require_owners(&call, kind).await?;
+    }
     decide(&call, HeldAction::Confirm(kind), "held_removals_confirmed").await
 }
 
@@ -179,7 +210,10 @@ fn document(item: &HeldResource, catalog: &Catalog) -> Result<Value, &'static st
         return Err("a control plane generates it");
     } else if kind == Kind::GlobalSecret || !descriptor.flags.global_to_zones() {
         return Err("resources of this type are not taken from a zone");
-    } else if catalog.get(&key).is_some() {
+    } else if catalog
+        .get(&key)
+        .is_some_and(|stored| item.in_backup.is_none() || !catalog.durable.is_from_backup(stored))
+    {
         return Err("the global control plane has a resource of this name");
     }
     given.retain(|label, _| ![labels::ORIGIN, labels::DISPLAY_NAME, labels::MESH].contains(&label.as_str()));
@@ -195,6 +229,34 @@ fn document(item: &HeldResource, catalog: &Catalog) -> Result<Value, &'static st
     ];
     fields.extend(identity.map(|(field, value)| (field.to_owned(), value)));
     Ok(Value::Object(fields))
+}
+
+/// Returns the operation that deletes a resource again which the backup has brought back, or the reason why it is left out.
+fn deletion(item: &HeldResource, catalog: &Catalog) -> Result<Op, &'static str> {
+    let key = item
+        .kind
+        .parse()
+        .ok()
+        .and_then(|kind| ResourceKey::new(kind, &item.mesh, &item.name).ok());
+    let stored = key
+        .and_then(|key| catalog.get(&key))
+        .filter(|stored| catalog.durable.is_from_backup(stored));
+    match stored {
+        _ if !item.zone.is_empty() => Err("it ends when its own zone connects"),
+        _ if item.drain.is_some() => Err("end the drain with `ursactl zone undrain`"),
+        _ if item.rollout.is_some() => Err("end the rollout with `ursactl rollout abort`"),
+        Some(stored) if !matches!(stored.kind(), Kind::Mesh | Kind::GlobalSecret | Kind::Config) => Ok(Op::Delete {
+            key: stored.key.clone(),
+            expect: Expect::Version(stored.version),
+        }),
+        _ => Err("delete it with `ursactl delete`"),
+    }
+}
+
+/// Whether a drain of the zone is stored, and does not come from a backup.
+fn has_newer_drain(catalog: &Catalog, zone: &str) -> bool {
+    let stored = ursa_model::drain::key(zone).and_then(|key| catalog.get(&key));
+    stored.is_some_and(|stored| !catalog.durable.is_from_backup(stored))
 }
 
 async fn restore(call: Call) -> Answer<Restored> {
@@ -213,7 +275,8 @@ async fn restore(call: Call) -> Answer<Restored> {
     let view = &call.catalog.durable;
     for item in &held.items {
         let planned = match &item.drain {
-            Some(HeldDrain { zone, .. }) if Drain::get(view, zone).is_some() => Err("the global control plane has another drain of it"),
+            _ if item.in_backup == Some(InBackup::DeletedSince) => deletion(item, &call.catalog).map(|op| ops.push(op)),
+            Some(HeldDrain { zone, .. }) if has_newer_drain(&call.catalog, zone) => Err("the global control plane has another drain of it"),
             Some(HeldDrain { zone, .. }) if !view.list(Kind::Zone).any(|one| one.name() == zone) => Err("that zone has not connected"),
             Some(HeldDrain { zone, shift }) => adopted(shift.clone()).put(zone, view).map(|op| ops.push(op)).ok_or("it is invalid"),
             None => document(item, &call.catalog).map(|document| documents.push(document)),

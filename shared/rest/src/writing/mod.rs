@@ -15,7 +15,7 @@ mod rollouts;
 mod rules;
 mod write;
 
-pub(crate) use write::{Write, WriteId, commit_with, rejected};
+pub(crate) use write::{Write, WriteId, commit_with, propose_error, rejected};
 
 pub(crate) fn routes(api: &crate::Api) -> Vec<crate::Route> {
     let all = [

@@ -141,6 +141,9 @@ fn skip_reason(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Optio
     if !then.is_none_or(ours) || !now.is_none_or(ours) {
         return Some("it belongs to another control plane and can only be changed there".to_owned());
     }
+    if key.kind() == Kind::GlobalSecret && key.name().starts_with(ursa_backend::keys::RECOVERY_KIT_PREFIX) {
+        return Some("a zone keeps it up to date".to_owned());
+    }
     if !credentials_too && is_credential(key) {
         return Some("tokens depend on it: to roll it back, name it explicitly".to_owned());
     }
@@ -151,6 +154,7 @@ fn skip_reason(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Optio
 /// resources could lock out all users, or make a revoked token valid again.
 fn is_credential(key: &ResourceKey) -> bool {
     key.kind() == Kind::Enrolment
+        || ursa_backend::keys::is_revocation_list(key)
         || validation::token_family(key.kind(), key.mesh(), key.name()).is_some()
         || (key.kind() == Kind::GlobalSecret && key.name() == ADMIN_TOKEN)
 }

@@ -1,5 +1,5 @@
-//! Raises the feature level of the Raft group once all members support a higher level. The leader does this with one log entry. The level
-//! is not raised while a member is unreachable, and no node can join while the level is being raised.
+//! Raises the feature level of the Raft group once the stored resources need a higher level, and all members support it. The leader does
+//! this with one log entry. The level is not raised while a member is unreachable, and no node can join while the level is being raised.
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -41,12 +41,17 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
 }
 
 impl Store {
-    /// Raises the feature level if this node is the leader and all members support a higher level. Returns the resulting level.
+    /// Raises the feature level to what the stored resources need, as far as all members support it. Only the leader can. Returns the
+    /// resulting level.
     ///
     /// # Errors
     /// Fails if the proposal of the new level fails.
-    pub(crate) async fn raise_level(&self) -> Result<u32, Error> {
+    pub async fn raise_level(&self) -> Result<u32, Error> {
         let inner = self.inner();
+        let needed = (inner.config.needed_level)(&self.view());
+        if needed <= self.feature_level() {
+            return Ok(self.feature_level());
+        }
         let _turn = inner.changing.lock().await;
         let now = self.feature_level();
         let mine = inner.config.levels();
@@ -62,7 +67,9 @@ impl Store {
                 group.nodes.keys().map(of).collect()
             }
         };
-        let Some(next) = level::next(now, &said) else { return Ok(now) };
+        let Some(next) = level::next(now, needed, &said) else {
+            return Ok(now);
+        };
         self.submit(&Command::RaiseFeatureLevel { level: next }).await?;
         tracing::info!(from = now, to = next, "the group has gone to the next feature level");
         Ok(self.feature_level())

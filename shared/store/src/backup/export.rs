@@ -63,6 +63,7 @@ impl Store {
                 feature_level: crate::level::of(state.feature_level()),
                 kinds,
                 origin: state.view().origin().cloned(),
+                server_ca: None,
             };
             Ok(Export { head, state })
         })

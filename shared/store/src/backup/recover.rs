@@ -191,6 +191,21 @@ pub fn survey<'a>(config: &'a StoreConfig, disk: &'a Arc<dyn Disk>, dir: Option<
     })
 }
 
+/// Reads the resources in the data folder of `config`, without changing or locking it. If the node is running, the result may lack its
+/// newest writes, and the read fails if the node replaces a file at that moment.
+///
+/// # Errors
+/// See [`RecoverError`].
+pub fn peek<'a>(config: &'a StoreConfig, disk: &'a Arc<dyn Disk>) -> BoxFuture<'a, Result<ursa_state::View, RecoverError>> {
+    Box::pin(async move {
+        node_of(&**disk, &config.data_dir)?;
+        let unchanged: Arc<dyn Disk> = Arc::new(Overlay::new(disk.clone()));
+        let stored = opened(config, &unchanged).await?;
+        let (_, state) = read(&config.data_dir, config.node_id, &stored).await?;
+        Ok(state.view().clone())
+    })
+}
+
 async fn opened(config: &StoreConfig, disk: &Arc<dyn Disk>) -> Result<Stored, OpenError> {
     let (at, on) = (config.clone(), disk.clone());
     let dir = config.data_dir.clone();

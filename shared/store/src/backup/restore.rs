@@ -118,6 +118,7 @@ pub fn is_possible(config: &StoreConfig, disk: &dyn Disk) -> Result<(), RestoreE
 }
 
 /// Restores a backup into the data folder of `config`. Returns the new history id, and a record of where the restored state came from.
+/// The resources in `left_out` are not restored.
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -126,6 +127,7 @@ pub fn restore<'a>(
     disk: &'a Arc<dyn Disk>,
     head: &'a Head,
     state: &'a State,
+    left_out: Vec<ResourceKey>,
     at: Timestamp,
 ) -> BoxFuture<'a, Result<(HistoryId, HistoryOrigin), RestoreError>> {
     Box::pin(async move {
@@ -154,7 +156,7 @@ pub fn restore<'a>(
             index: 0,
             gap: GAP,
             at,
-            forget: of_the_group(),
+            forget: [of_the_group(), left_out].concat(),
         };
         let state = start_new_history(disk, (&stored.snapshots, &stored.log), state, (member, head.term), anew).await?;
         let node_file = stored.folder.part("node.json");

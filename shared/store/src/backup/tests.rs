@@ -146,7 +146,7 @@ async fn what_is_wrong_inside_is_named() {
 }
 
 async fn restored(disk: &SimDisk, head: &Head, state: &State) -> Result<(HistoryId, HistoryOrigin), RestoreError> {
-    restore::restore(&config(), &shared(disk), head, state, NOW).await
+    restore::restore(&config(), &shared(disk), head, state, Vec::new(), NOW).await
 }
 
 #[tokio::test]
@@ -194,7 +194,9 @@ async fn a_backup_of_a_newer_feature_level_is_refused() {
     let disk = SimDisk::new(1);
     let mut config = config();
     config.levels = crate::Levels::BUILT;
-    let error = restore::restore(&config, &shared(&disk), &head, &state, NOW).await.unwrap_err();
+    let error = restore::restore(&config, &shared(&disk), &head, &state, Vec::new(), NOW)
+        .await
+        .unwrap_err();
     assert!(
         matches!(&error, RestoreError::Level { .. }) && error.to_string().contains("with the version that wrote it"),
         "{error}"
@@ -426,12 +428,14 @@ async fn what_is_made_of_a_state_is_closed_to_programs_that_do_not_know_its_leve
     let noted = |disk: &SimDisk| disk.files(Path::new(DIR)).unwrap().remove("level");
     let text = format!("{level}\n").into_bytes();
     let disk = SimDisk::new(8);
-    restore::restore(&knows, &shared(&disk), &head, &state, NOW).await.unwrap();
+    restore::restore(&knows, &shared(&disk), &head, &state, Vec::new(), NOW)
+        .await
+        .unwrap();
     assert_eq!(noted(&disk).as_ref(), Some(&text));
     // Repeat the check after deleting the `level` file, so that only the log records the feature level.
     disk.remove(&Path::new(DIR).join("level")).unwrap();
     let error = recover::recover(&config(), &shared(&disk), NOW).await.unwrap_err();
-    assert!(error.to_string().contains("gone to feature level 2"), "{error}");
+    assert!(error.to_string().contains("gone to feature level 9"), "{error}");
     recover::recover(&knows, &shared(&disk), NOW).await.unwrap();
     assert_eq!(noted(&disk).as_ref(), Some(&text));
 }
@@ -522,6 +526,7 @@ async fn a_hundred_thousand_resources() {
         feature_level: 0,
         kinds: BTreeMap::new(),
         origin: None,
+        server_ca: None,
     };
     let (before, begun) = (most_memory(), tokio::time::Instant::now());
     let mut out = io::BufWriter::new(std::fs::File::create(&path).unwrap());
@@ -540,7 +545,7 @@ async fn a_hundred_thousand_resources() {
     let begun = tokio::time::Instant::now();
     let disk: Arc<dyn Disk> = Arc::new(crate::disk::RealDisk);
     let config = StoreConfig::new(dir.path().join("data"), 1);
-    restore::restore(&config, &disk, &head, &state, NOW).await.unwrap();
+    restore::restore(&config, &disk, &head, &state, Vec::new(), NOW).await.unwrap();
     println!("restore: {:?}, at most {} MiB memory", begun.elapsed(), most_memory());
     let store = Store::open(config, disk, &Tasks::new()).await.unwrap();
     assert_eq!(store.view().len(), 100_000);

@@ -49,12 +49,14 @@ use crate::{
 mod admin;
 mod events;
 mod quotas;
+mod recovery;
 mod rotation;
 mod session;
 mod zone_acks;
 
 pub use events::EventsToGlobal;
 pub use quotas::SharedQuotas;
+pub use recovery::{KitToGlobal, Recovery};
 use rotation::Rotation;
 pub use zone_acks::{Unknown, ZoneAcks};
 
@@ -163,6 +165,7 @@ pub struct KdsClient {
     live: zone_acks::Sessions,
     /// The handler for the global's requests about this zone's proxies.
     respondent: OnceLock<Arc<dyn Respondent>>,
+    recovery: OnceLock<Arc<dyn Recovery>>,
     /// Counts this client's connections. The number is sent to the global, so that the global can recognise a delayed request from an older
     /// connection.
     sessions: AtomicU64,
@@ -207,6 +210,7 @@ impl KdsClient {
                 deletions: Deletions::default(),
                 live: zone_acks::Sessions::default(),
                 respondent: OnceLock::new(),
+                recovery: OnceLock::new(),
                 sessions: AtomicU64::new(0),
             },
             watch,
@@ -216,6 +220,12 @@ impl KdsClient {
     /// Sets the handler for the global's requests about this zone's proxies. Only the first call has an effect.
     pub fn answer_questions(&self, respondent: Arc<dyn Respondent>) {
         let _is_first = self.respondent.set(respondent).is_ok();
+    }
+
+    /// Sets the part of the zone that takes its recovery kit, and returns a handle that saves the kit. Only the first call sets it.
+    pub fn recover_with(&self, recovery: Arc<dyn Recovery>) -> KitToGlobal {
+        let _is_first = self.recovery.set(recovery).is_ok();
+        KitToGlobal(self.live.subscribe())
     }
 
     /// Returns the pending deletions: resources that were missing from the global's initial sync (metric `kds_held_removals`). They are

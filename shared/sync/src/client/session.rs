@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,7 +30,7 @@ use ursa_runtime::{
 };
 use ursa_state::Catalog;
 
-use super::{ClientStatus, KdsClient, admin, metadata, zone_acks::ActiveSession};
+use super::{ClientStatus, KdsClient, admin, metadata, recovery, zone_acks::ActiveSession};
 use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES, deletions,
     digest::{self, StoredDigests},
@@ -64,7 +65,7 @@ type SyncClient = KdsSyncServiceClient<Channel>;
 pub(super) struct Session<'a> {
     pub(super) client: &'a KdsClient,
     pub(super) address: &'a str,
-    channel: Channel,
+    pub(super) channel: Channel,
     /// Tracks when the connection last transferred part of a large message.
     progress: Progress,
     token: Option<String>,
@@ -129,6 +130,9 @@ pub(super) async fn run(
         ours: watch::Sender::new(false),
         heard: AtomicU64::new(0),
     };
+    if let Some(Err(why)) = cancel.run_until_cancelled(Box::pin(recovery::load(&session))).await {
+        return why;
+    }
     // This token stops the GlobalToZoneSync stream gracefully when any other stream of the connection ends. Dropping the GlobalToZoneSync
     // stream instead could interrupt it while it stores a batch.
     let stop = CancellationToken::new();
@@ -137,7 +141,7 @@ pub(super) async fn run(
         tokio::select! {
             biased;
             () = cancel.cancelled() => "the zone control plane is shutting down".to_owned(),
-            why = up(&session) => format!("zone-to-global: {why}"),
+            why = Box::pin(recovery::gathered(&session).then(|()| up(&session))) => format!("zone-to-global: {why}"),
             why = health(&session) => format!("health check: {why}"),
             why = admin::run(&session) => format!("admin stream: {why}"),
         }
@@ -278,7 +282,7 @@ fn observe_down(client: &KdsClient, report: &receiver::Report) {
         }
         receiver::Report::PendingDeletions {
             kind,
-            deletions: PendingDeletions { keys, wait },
+            deletions: PendingDeletions { keys, wait, .. },
         } => {
             if !keys.is_empty() {
                 warn!(zone, type_url = %kind, resources = ?keys, until = ?wait, "the global's first set lacks resources that it had; their deletion is pending: see /held-removals");

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
 use ursa_model::{
-    Kind, Labels, Origin, Resource, ResourceKey, drain, hash,
+    Kind, Labels, Origin, Resource, ResourceKey, capabilities, drain, hash,
     kind::{config, secret::Secret, zone::Zone},
     labels::{ORIGIN, POLICY_ROLE},
-    request_rules::{self, Fallback},
+    request_rules::Fallback,
     role,
     share::{self, Share},
 };
@@ -22,6 +22,7 @@ use super::{Context, Draft, Entry, Problem, Provenance, hashed_name, provenance_
 use crate::{
     auth::SIGNING_KEY_PREFIX,
     peer::{Features, ReleaseLine},
+    restored,
     rollout_record::RolloutRecord,
 };
 
@@ -64,12 +65,10 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
         None
     };
     let mut spec = resource.spec.value();
-    if line != ReleaseLine::Ursa {
-        match request_rules::fallback(kind, &spec) {
-            Fallback::Unchanged => {}
-            Fallback::Stricter(stricter) => spec = std::borrow::Cow::Owned(stricter),
-            Fallback::Withheld => return Ok(None),
-        }
+    match capabilities::fallback(line.release(), kind, &spec) {
+        Fallback::Unchanged => {}
+        Fallback::Stricter(stricter) => spec = std::borrow::Cow::Owned(stricter),
+        Fallback::Withheld => return Ok(None),
     }
     let draft = Draft {
         source: resource,
@@ -79,6 +78,7 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
         status: None,
         from,
         needs,
+        backup: restored::backup_of(&context.catalog.durable, resource),
     };
     draft.finish(|bytes| {
         if kind == Kind::Mesh && line == ReleaseLine::V2 {

@@ -16,11 +16,12 @@ use ursa_model::{
     wire,
 };
 use ursa_questions::question::Planned;
-use ursa_state::Catalog;
+use ursa_state::{Catalog, GlobalRevision};
 
 use crate::{
     digest,
     peer::{Features, ReleaseLine},
+    restored,
 };
 
 pub(crate) mod down;
@@ -66,7 +67,7 @@ pub struct Entry {
     pub source: ResourceKey,
     /// The resource's name on the wire, as `<name>.<mesh>`. It may differ from the stored name, for example by a hash suffix.
     pub name: Arc<str>,
-    /// Hash of the content, 32 hexadecimal digits. Equal versions mean equal content.
+    /// Hash of the content, 32 hexadecimal digits, and a mark if it is from a backup. Equal versions mean equal content.
     pub version: Arc<str>,
     /// The encoded `KumaResource`.
     pub bytes: Bytes,
@@ -131,7 +132,7 @@ pub fn map(context: &Context<'_>, class: &Class, resource: &Resource) -> Result<
 pub fn for_zones(catalog: &Catalog, changes: &[Planned]) -> Vec<Planned> {
     let class = Class::ToZones {
         hash_suffix: true,
-        line: ReleaseLine::Ursa,
+        line: ReleaseLine::OURS,
     };
     let trust = &trust::Bindings::of(catalog);
     let stored = |resource: &Resource| {
@@ -209,6 +210,8 @@ struct Draft<'a> {
     status: Option<&'a Value>,
     from: Option<Arc<str>>,
     needs: Features,
+    /// The revision of the backup from which the resource was restored, if it has not changed since.
+    backup: Option<GlobalRevision>,
 }
 
 impl Draft<'_> {
@@ -243,7 +246,7 @@ impl Draft<'_> {
         Ok(Some(Entry {
             source: key.clone(),
             name: wire::kds_name(key.mesh(), &self.name).into(),
-            version: version.into(),
+            version: restored::version(version, self.backup).into(),
             bytes,
             from: self.from,
             needs: match kinds::mesh_gateway::is_gateway_route(key.kind(), self.spec) {

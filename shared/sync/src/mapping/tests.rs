@@ -437,7 +437,7 @@ fn only_a_zone_with_request_rules_gets_a_permission_for_paths() {
     let mut spec = allow();
     spec["rules"][0]["default"]["allow"][0]["method"] = "GET".into();
     memory.put(Site::Global, Kind::MeshTrafficPermission, "default", "reads", spec);
-    for (line, count) in [(ReleaseLine::Ursa, 1), (ReleaseLine::V3, 0), (ReleaseLine::V2, 0)] {
+    for (line, count) in [(ReleaseLine::OURS, 1), (ReleaseLine::V3, 0), (ReleaseLine::V2, 0)] {
         let class = Class::ToZones { hash_suffix: true, line };
         assert_eq!(seen(&memory, &class, "east", Kind::MeshTrafficPermission).len(), count, "{line:?}");
     }

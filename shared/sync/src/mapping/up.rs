@@ -26,6 +26,7 @@ pub(super) fn map(resource: &Resource, zone: &ZoneName) -> Result<Option<Entry>,
         status: resource.status.as_ref().filter(|_| resource.kind().descriptor().has_status),
         from: None,
         needs: Features::default(),
+        backup: None,
     }
     .finish(Ok)
 }

@@ -16,12 +16,18 @@
 //! `ROOT_KINDS`, and deletions of more than a fifth of a kind's resources. In a zone, the operator must also confirm all deletions if the
 //! global's history id has changed.
 //!
+//! **Resources from a backup** ([`crate::restored`]). A zone that is ahead of the backup does not store such a resource if it differs from
+//! its own copy, or if it has none. The difference counts as a pending deletion, whose confirmation stores the backup's version.
+//!
 //! While any deletion is pending, the receiver assumes that the peer may have lost data, on this stream and on later ones. The zone's
 //! recorded global revision does not advance, and no stream resumes. Kinds that are kept only in memory (the observed tier) have no pending
 //! deletions, because the set that the zone sends always replaces them. The property test is
 //! `nothing_goes_early_and_nothing_that_returned_goes`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use ursa_backend::validation;
 use ursa_model::{
@@ -32,8 +38,11 @@ use ursa_model::{
 };
 use ursa_state::{Catalog, Expect, GlobalRevision, HistoryId, Op, Put, observed::Observation, pieces};
 
-use super::pending::{OfKind, Pending};
-use crate::scope::{KEPT_PREFIX, Site};
+use super::pending::{OfKind, Pending, Upsert};
+use crate::{
+    restored,
+    scope::{KEPT_PREFIX, Site},
+};
 
 /// Kinds whose resources are never deleted just because a grace period has ended. This applies when such a resource is missing from the
 /// initial sync of a peer that may have lost data.
@@ -60,6 +69,15 @@ pub enum Wait {
 pub struct PendingDeletions {
     pub keys: Vec<ResourceKey>,
     pub wait: Wait,
+    /// The versions from a backup, for those keys whose confirmation stores a resource.
+    pub from_backup: BTreeMap<ResourceKey, Incoming>,
+}
+
+impl PendingDeletions {
+    pub fn new(keys: Vec<ResourceKey>, wait: Wait) -> Self {
+        let from_backup = BTreeMap::new();
+        Self { keys, wait, from_backup }
+    }
 }
 
 /// The changes to store for one or more responses of the peer.
@@ -115,6 +133,17 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
     };
     let mut removals: Vec<ResourceKey> = Vec::new();
     for (kind, of_kind) in &mut pending.kinds {
+        let from_backup = match known.filter(|_| other && of_kind.full) {
+            Some(known) => hold_older(of_kind, site, catalog, known),
+            None => BTreeMap::new(),
+        };
+        for incoming in std::mem::take(&mut of_kind.accepted) {
+            let stored = catalog.get(&incoming.key);
+            if !of_kind.upserts.contains_key(&incoming.key) && stored.is_none_or(|stored| site.owns(stored)) {
+                batch.mentioned.insert(incoming.key.clone());
+                put(&mut batch, site, catalog, stored.map(AsRef::as_ref), incoming);
+            }
+        }
         batch.mentioned.extend(of_kind.upserts.keys().chain(&of_kind.removals).cloned());
         let mut gone: BTreeSet<ResourceKey> = of_kind
             .removals
@@ -123,7 +152,9 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
             .cloned()
             .collect();
         if of_kind.full {
-            let (removed, deletions) = implied(*kind, of_kind, site, catalog, (trusted, other));
+            let (removed, mut deletions) = implied(*kind, of_kind, site, catalog, (trusted, other));
+            deletions.keys.extend(from_backup.keys().cloned());
+            deletions.from_backup = from_backup;
             gone.extend(removed);
             batch.deletions.insert(*kind, deletions);
         }
@@ -168,6 +199,21 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
     batch
 }
 
+/// Takes the versions from a backup out of a complete set, if they differ from what this zone has at its later revision `known`.
+fn hold_older(of_kind: &mut OfKind, site: &Site, catalog: &Catalog, known: GlobalRevision) -> BTreeMap<ResourceKey, Incoming> {
+    let is_older = |key: &ResourceKey, upsert: &mut Upsert| {
+        let differs = |stored: &Arc<Resource>| site.owns(stored) && !same(stored, &upsert.incoming, site);
+        upsert.backup.is_some_and(|backup| restored::is_ahead(known, backup)) && catalog.get(key).is_none_or(differs)
+    };
+    let older: BTreeMap<_, _> = of_kind
+        .upserts
+        .extract_if(.., is_older)
+        .map(|(key, old)| (key, old.incoming))
+        .collect();
+    of_kind.kept.extend(older.keys().cloned());
+    older
+}
+
 /// Returns the deletions of the stored resources that are missing from the peer's complete set of a kind. They come in two groups: the
 /// deletions to carry out now, and the pending ones.
 fn implied(
@@ -187,9 +233,9 @@ fn implied(
         (false, false) => Wait::Grace,
     };
     if trusted || catalog.role.tier(kind) == Tier::Observed {
-        return (missing, PendingDeletions { keys: Vec::new(), wait });
+        return (missing, PendingDeletions::new(Vec::new(), wait));
     }
-    (Vec::new(), PendingDeletions { keys: missing, wait })
+    (Vec::new(), PendingDeletions::new(missing, wait))
 }
 
 /// Resolves a name conflict between a local resource and one from the peer. Returns the ops to run before the local resource is replaced,

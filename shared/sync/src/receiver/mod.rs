@@ -20,7 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use ursa_model::{
     Kind, ResourceKey,
     kind::config::{CLUSTER_ID, Config as ConfigSpec},
-    wire,
 };
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, ErrorDetail};
 use ursa_state::{Catalog, GlobalRevision, HistoryId};
@@ -35,10 +34,11 @@ use crate::{
 
 pub mod batch;
 mod pending;
+mod read;
 
 pub use batch::{Batch, PendingDeletions, Wait};
 
-use pending::{COST, Pending, Upsert, nack_text};
+use pending::{Pending, nack_text};
 
 /// Reading pauses when this many received bytes wait for a progress marker or for the store. An initial sync of all kinds fits in.
 const MAX_WAITING: usize = 64 * 1024 * 1024;
@@ -49,8 +49,6 @@ const MAX_UNMARKED: usize = 4 * MAX_WAITING;
 const UNPROVEN: HistoryId = HistoryId(0);
 /// Maximum number of refused resources that are remembered per kind. Exceeding it can only cause a needless resync of the kind.
 const MAX_TAINTED: usize = 4096;
-/// Maximum total size of one resource's labels, in bytes.
-const MAX_LABEL_BYTES: usize = 64 * 1024;
 
 /// An input of [`Receiver::handle`].
 #[derive(Clone, Debug)]
@@ -271,8 +269,10 @@ impl Receiver {
     fn remove_pending(&mut self, which: impl Fn(&PendingDeletions, &ResourceKey) -> bool) {
         for deletions in self.deletions.values() {
             for key in deletions.keys.iter().filter(|k| which(deletions, k) && !self.open.mentions(k)) {
-                if !self.ready.mentions(key) {
-                    self.ready.remove(key.clone());
+                match deletions.from_backup.get(key) {
+                    _ if self.ready.mentions(key) => {}
+                    Some(older) => self.ready.accept(older.clone()),
+                    None => self.ready.remove(key.clone()),
                 }
             }
         }
@@ -407,72 +407,6 @@ impl Receiver {
         }
     }
 
-    /// Decodes and checks one response.
-    fn read(&self, kind: Kind, first: bool, response: DeltaDiscoveryResponse, out: &mut Vec<Action>) -> Result<Pending, Close> {
-        let protocol = |name: &str, err: &dyn std::fmt::Display| {
-            Close::Protocol(format!("{kind} {:?}: {err}", name.chars().take(128).collect::<String>()))
-        };
-        let mut pending = Pending::of_response(kind, first, response.nonce);
-        let mut rewritten = 0;
-        for name in response.removed_resources {
-            pending.bytes += COST + name.len();
-            // Ignore an invalid name, because no resource can be stored under it.
-            if let Ok(key) = wire::parse_kds_name(kind, &name).and_then(|key| self.config.site.received_key(key)) {
-                pending.remove(key);
-            }
-            pending.names(name);
-        }
-        for resource in response.resources {
-            let any = resource.resource.ok_or_else(|| protocol(&resource.name, &"no resource in it"))?;
-            pending.bytes += COST + resource.name.len() + any.value.len();
-            // Parses the resource's key from its name in the response. This is the fallback for a rejected resource whose body has no
-            // usable key. Without a key, the resource would count as missing from the peer's set, and its stored copy would be deleted.
-            let named = || {
-                wire::parse_kds_name(kind, &resource.name)
-                    .and_then(|key| self.config.site.received_key(key))
-                    .ok()
-            };
-            match wire::decode(kind, &any.type_url, &any.value) {
-                Ok(incoming) => {
-                    let wire_name = wire::kds_name(incoming.key.mesh(), incoming.key.name());
-                    let labels: usize = incoming.labels.iter().map(|(k, v)| k.len() + v.len()).sum();
-                    let received = self.config.site.receive(incoming);
-                    match received {
-                        Ok(None) => {}
-                        Ok(Some((incoming, renamed))) if labels <= MAX_LABEL_BYTES => {
-                            rewritten += usize::from(renamed);
-                            pending.names(wire_name.clone());
-                            pending.upsert(Upsert {
-                                incoming,
-                                wire_name,
-                                answer: 0,
-                            });
-                        }
-                        Ok(Some((incoming, _))) => {
-                            pending.refuse(Some(incoming.key), wire_name, format!("labels: more than {MAX_LABEL_BYTES} bytes"));
-                        }
-                        Err(err) => pending.refuse(named(), wire_name, err.to_string()),
-                    }
-                }
-                Err(wire::Error::Invalid { key, source }) => {
-                    let wire_name = wire::kds_name(key.mesh(), key.name());
-                    let key = self.config.site.received_key(key).ok().or_else(named);
-                    pending.refuse(key, wire_name, source.to_string());
-                }
-                Err(err @ (wire::Error::Key(_) | wire::Error::Labels)) => {
-                    pending.refuse(named(), resource.name.chars().take(512).collect(), err.to_string());
-                }
-                Err(err @ (wire::Error::Decode(_) | wire::Error::Missing(_) | wire::Error::TypeUrl { .. } | wire::Error::Json(_))) => {
-                    return Err(protocol(&resource.name, &err));
-                }
-            }
-        }
-        if rewritten > 0 {
-            out.push(Action::Report(Report::Rewritten(rewritten)));
-        }
-        Ok(pending)
-    }
-
     /// Emits the next batch to store, if received changes are ready and no other batch is being stored.
     fn release(&mut self, catalog: &Catalog, out: &mut Vec<Action>) {
         if self.storing.is_some() || self.ready.is_empty() {
@@ -530,9 +464,9 @@ impl Receiver {
     fn drop_returned(&mut self, batch: &Batch, catalog: &Catalog, out: &mut Vec<Action>) {
         for (kind, deletions) in &mut self.deletions {
             let before = deletions.keys.len();
-            deletions
-                .keys
-                .retain(|key| !batch.mentioned.contains(key) && catalog.get(key).is_some());
+            let PendingDeletions { keys, from_backup, .. } = deletions;
+            from_backup.retain(|key, _| !batch.mentioned.contains(key));
+            keys.retain(|key| from_backup.contains_key(key) || (!batch.mentioned.contains(key) && catalog.get(key).is_some()));
             if deletions.keys.len() != before {
                 out.push(Action::Report(Report::PendingDeletions {
                     kind: *kind,

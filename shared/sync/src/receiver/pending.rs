@@ -23,6 +23,8 @@ pub(super) struct Upsert {
     pub(super) wire_name: String,
     /// The response that contained this resource, as an index into the list of ACKs and NACKs to send (`Pending::answers`).
     pub(super) answer: usize,
+    /// The revision of the backup from which the peer has restored the resource, if it has not changed since.
+    pub(super) backup: Option<GlobalRevision>,
 }
 
 /// The ACK or NACK that is due for one response.
@@ -49,6 +51,8 @@ pub(super) struct OfKind {
     pub(super) removals: BTreeSet<ResourceKey>,
     /// Refused resources. Their stored copies are neither changed nor deleted.
     pub(super) kept: BTreeSet<ResourceKey>,
+    /// The versions from a backup that the operator has accepted.
+    pub(super) accepted: Vec<Incoming>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -102,6 +106,11 @@ impl Pending {
 
     pub(super) fn remove(&mut self, key: ResourceKey) {
         self.kinds.entry(key.kind()).or_default().removals.insert(key);
+    }
+
+    /// Records that the operator accepts the version of a resource that the peer has restored from a backup.
+    pub(super) fn accept(&mut self, incoming: Incoming) {
+        self.kinds.entry(incoming.key.kind()).or_default().accepted.push(incoming);
     }
 
     pub(super) fn refuse(&mut self, key: Option<ResourceKey>, wire_name: String, reason: String) {

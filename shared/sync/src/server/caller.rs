@@ -1,8 +1,10 @@
 //! Identifies and authenticates a calling zone from its gRPC metadata: zone name, token and features. A caller with an invalid name or token
 //! is rejected before anything else happens. Source: Kuma, `pkg/kds/util/client_id.go` and `pkg/kds/features.go`.
 
+use time::OffsetDateTime;
 use tonic::{Status, metadata::MetadataMap};
 use ursa_model::ZoneName;
+use ursa_runtime::config::Secret;
 use ursa_state::GlobalRevision;
 
 use crate::{
@@ -27,7 +29,9 @@ pub(super) struct Caller {
     pub(super) features: Features,
     /// The revision and the digest over all kinds that the zone says it has stored.
     pub(super) resume: Option<(GlobalRevision, Hash)>,
-    pub(super) token: bool,
+    pub(super) token: Option<Secret<String>>,
+    /// When the token was accepted.
+    pub(super) accepted: OffsetDateTime,
     /// The zone compresses its messages.
     pub(super) compressed: bool,
 }
@@ -44,6 +48,7 @@ impl Caller {
             Some(Ok(value)) => Some(bearer(value)),
             Some(Err(_)) => return Err(Status::unauthenticated("metadata authorization is not text")),
         };
+        let accepted = OffsetDateTime::now_utc();
         auth.check(&zone, token).map_err(|denied| {
             let zone = zone.as_str();
             let command = format!("ursactl token zone --zone {zone} --valid-for 720h");
@@ -64,7 +69,8 @@ impl Caller {
             session: text(SESSION_HEADER).and_then(|n| n.parse().ok()).unwrap_or_default(),
             features: Features::from_names(features),
             resume: text(RESUME_HEADER).and_then(resume),
-            token: token.is_some(),
+            token: token.map(|token| Secret::new(token.to_owned())),
+            accepted,
             compressed: text("grpc-encoding") == Some("gzip"),
         })
     }
@@ -119,7 +125,10 @@ mod tests {
             ("grpc-encoding", "gzip"),
         ];
         let caller = Caller::of(&metadata(&pairs), &Only("t")).unwrap();
-        assert_eq!((caller.zone.as_str(), caller.token, caller.compressed), ("east", true, true));
+        assert_eq!(
+            (caller.zone.as_str(), caller.token.is_some(), caller.compressed),
+            ("east", true, true)
+        );
         assert!(caller.features.contains(Features::PROGRESS.with(Features::HASH_SUFFIX)));
         assert!(Caller::of(&metadata(&[("client-id", "east"), ("authorization", "t")]), &Only("t")).is_ok());
     }

@@ -158,7 +158,7 @@ struct Connected<'a> {
 
 impl<'a> Connected<'a> {
     fn new(inner: &'a Inner, caller: &'a Caller, peer: &Peer) -> Self {
-        let subscription = inner.insights.opened(&caller.zone, peer, caller.token);
+        let subscription = inner.insights.opened(&caller.zone, peer, caller.token.is_some());
         inner.parts.metrics.announce(caller.zone.as_str());
         inner.parts.metrics.active.get_or_create(&Metrics::zone(caller.zone.as_str())).inc();
         Self {

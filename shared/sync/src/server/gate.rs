@@ -2,7 +2,7 @@
 //!
 //! Each stream gets an admission, which later tells it when and why to end. A short loss of quorum, such as a change of leader, ends no stream.
 //! A node without a quorum refuses new streams after [`REFUSE_AFTER`], and ends its open streams after [`END_AFTER`]. The host reports the
-//! contact with the quorum ([`Quorum`]).
+//! contact with the quorum ([`Quorum`]). A stream also ends when its token is revoked.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use ursa_runtime::lease::Deadline;
 
-use crate::ports::Quorum;
+use crate::ports::{Denied, Quorum};
 
 /// Without a quorum for this long, new streams are refused. An election takes a second or two.
 pub(super) const REFUSE_AFTER: Duration = Duration::from_secs(10);
@@ -21,10 +21,11 @@ pub(super) const END_AFTER: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why this node closes the streams of its zones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Closing {
     NoQuorum,
     Draining,
+    Revoked(Denied),
 }
 
 impl Closing {
@@ -32,6 +33,7 @@ impl Closing {
         Status::unavailable(match self {
             Self::NoQuorum => "this node has no contact with a quorum of its group: connect to another node",
             Self::Draining => "this node is going away: connect to another node",
+            Self::Revoked(denied) => return Status::unauthenticated(denied.to_string()),
         })
     }
 }
@@ -40,18 +42,44 @@ pub(super) struct Gate {
     quorum: Arc<dyn Quorum>,
     /// The number of times that this node has ended its streams for lack of a quorum, and whether the node is draining.
     state: watch::Sender<(u64, bool)>,
+    /// Wakes the streams when a token may have been revoked.
+    revocations: watch::Sender<()>,
 }
 
+/// Returns the reason if the token of a stream has been revoked.
+type TokenCheck = Box<dyn Fn() -> Option<Denied> + Send + Sync>;
+
 /// Permission for a stream to continue.
-pub(super) struct Admission(watch::Receiver<(u64, bool)>, u64);
+pub(super) struct Admission {
+    state: watch::Receiver<(u64, bool)>,
+    admitted: u64,
+    revocations: watch::Receiver<()>,
+    revoked: TokenCheck,
+}
 
 impl Admission {
+    /// Ends the stream too when `revoked` returns a reason.
+    pub(super) fn unless(mut self, revoked: impl Fn() -> Option<Denied> + Send + Sync + 'static) -> Self {
+        // The token may have been revoked between its check and the admission.
+        self.revocations.mark_changed();
+        self.revoked = Box::new(revoked);
+        self
+    }
+
     /// Waits until the stream must end. Cancel-safe.
     pub(super) async fn ended(&mut self) -> Closing {
-        let admitted = self.1;
-        match self.0.wait_for(|(ends, draining)| *draining || *ends != admitted).await.as_deref() {
-            Ok((_, false)) => Closing::NoQuorum,
-            _ => Closing::Draining,
+        let admitted = self.admitted;
+        loop {
+            tokio::select! {
+                biased;
+                state = self.state.wait_for(|(ends, draining)| *draining || *ends != admitted) => {
+                    return if matches!(state.as_deref(), Ok((_, false))) { Closing::NoQuorum } else { Closing::Draining };
+                }
+                Ok(()) = self.revocations.changed() => {}
+            }
+            if let Some(denied) = (self.revoked)() {
+                return Closing::Revoked(denied);
+            }
         }
     }
 }
@@ -61,6 +89,7 @@ impl Gate {
         Self {
             quorum,
             state: watch::Sender::new((0, false)),
+            revocations: watch::Sender::new(()),
         }
     }
 
@@ -74,7 +103,17 @@ impl Gate {
         if self.quorum.since_contact() >= REFUSE_AFTER {
             return Err(Closing::NoQuorum);
         }
-        Ok(Admission(receiver, ends))
+        Ok(Admission {
+            state: receiver,
+            admitted: ends,
+            revocations: self.revocations.subscribe(),
+            revoked: Box::new(|| None),
+        })
+    }
+
+    /// Makes every stream check its token again.
+    pub(super) fn check_tokens(&self) {
+        self.revocations.send_replace(());
     }
 
     /// Ends all streams and refuses new ones. Does not wait.

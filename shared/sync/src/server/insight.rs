@@ -100,7 +100,7 @@ impl Insights {
             // Set the progress field at once if the zone reports progress. It stays unset for a stock zone.
             z.insight.ursa_progress = peer.features.contains(Features::PROGRESS).then(UrsaProgress::default);
             z.insight.ursa_round_trip_ms = None;
-            z.insight.ursa_request_rules = peer.line() == ReleaseLine::Ursa;
+            z.insight.ursa_request_rules = peer.features.contains(Features::REQUEST_RULES);
             z.insight.ursa_zone_drains = peer.features.contains(Features::ZONE_DRAINS);
             z.insight.ursa_hidden_zones = peer.features.contains(Features::HIDDEN_ZONES);
             z.insight.ursa_closed_guards = peer.features.contains(Features::CLOSED_GUARDS);

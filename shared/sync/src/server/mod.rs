@@ -17,12 +17,13 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt, future::join4};
+use futures::{Stream, StreamExt, future::join5};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status, Streaming, codec::CompressionEncoding, service::Routes};
+use ursa_backend::keys;
 use ursa_model::{Kind, ResourceKey, ZoneName};
 use ursa_proto::{
     discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse},
@@ -32,7 +33,7 @@ use ursa_proto::{
         global_kds_service_server::{GlobalKdsService, GlobalKdsServiceServer},
         kds_sync_service_server::{KdsSyncService, KdsSyncServiceServer},
     },
-    peer::{events_server::EventsServer, quotas_server::QuotasServer},
+    peer::{events_server::EventsServer, quotas_server::QuotasServer, recovery_kits_server::RecoveryKitsServer},
 };
 use ursa_questions::question::{MAX_ANSWER, MAX_QUESTIONS};
 use ursa_runtime::{OnExit, Stages, Tasks, lease::Deadline};
@@ -59,6 +60,7 @@ mod hub;
 mod insight;
 mod questions;
 mod quotas;
+mod recovery;
 mod up;
 mod zone_acks;
 
@@ -176,13 +178,13 @@ impl KdsServer {
                 parts,
                 hub,
                 gate: Gate::new(group.quorum),
+                lines: QuestionStreams::new(group.claims.clone()),
                 claims: group.claims,
                 insights,
                 progress: Mutex::default(),
                 progressed: Notify::new(),
                 deletions: Deletions::default(),
                 waiters: zone_acks::Waiters::default(),
-                lines: QuestionStreams::default(),
                 quotas: OnceLock::new(),
                 listener: OnceLock::new(),
                 last_denied: Mutex::default(),
@@ -194,10 +196,11 @@ impl KdsServer {
     /// `tasks.spawn("kds", OnExit::Shutdown, |cancel| server.clone().run(cancel))`.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            join4(
+            join5(
                 self.inner.hub.run(cancel.clone()),
                 self.inner.insights.run(cancel.clone()),
                 self.inner.gate.run(cancel.clone()),
+                self.inner.follow_revocations(cancel.clone()),
                 self.inner.measure_lag(cancel),
             )
             .await;
@@ -226,6 +229,7 @@ impl KdsServer {
             .add_service(other)
             .add_service(QuotasServer::new(self.clone()))
             .add_service(EventsServer::new(self.clone()))
+            .add_service(RecoveryKitsServer::new(self.clone()))
             .into_axum_router()
     }
 
@@ -274,6 +278,25 @@ impl Inner {
                 }
             }
         })
+    }
+
+    /// Admits a stream, until this node stops serving zones or the caller's token is revoked.
+    fn admit(&self, caller: &Caller) -> Result<Admission, Status> {
+        let admission = self.gate.admit().map_err(gate::Closing::status)?;
+        let (auth, token, accepted) = (self.parts.auth.clone(), caller.token.clone(), caller.accepted);
+        Ok(admission.unless(move || auth.revoked(token.as_ref()?.expose(), accepted)))
+    }
+
+    /// Makes the streams check their tokens whenever a signing key or a list of revoked tokens may have changed.
+    async fn follow_revocations(&self, cancel: CancellationToken) {
+        let mut views = self.parts.source.views();
+        let mut seen = views.borrow_and_update().revision();
+        while let Some(Ok(())) = cancel.run_until_cancelled(views.changed()).await {
+            let view = views.borrow_and_update().clone();
+            if keys::changed_since(&view, std::mem::replace(&mut seen, view.revision())) {
+                self.gate.check_tokens();
+            }
+        }
     }
 
     /// Returns the factor by which the intervals of health checks and digests are multiplied. It grows with the number of zones.
@@ -399,7 +422,7 @@ impl KdsSyncService for KdsServer {
 impl KdsServer {
     /// Checks that this node may serve zones, and registers the new stream as the one that represents the caller's zone.
     fn admit(&self, caller: &Caller, kind: StreamKind) -> Result<(ClaimGuard, Admission), Status> {
-        let admission = self.inner.gate.admit().map_err(gate::Closing::status)?;
+        let admission = self.inner.admit(caller)?;
         let claimed = self.inner.claims.claim(&caller.zone, kind, &caller.instance, caller.session);
         let held = claimed.map_err(|refused| {
             tracing::warn!(zone = %caller.zone, "{refused}");
@@ -419,9 +442,9 @@ impl KdsServer {
         which: insight::Stream,
     ) -> Result<Response<BoxStream<E::Question>>, Status> {
         let caller = self.inner.caller(&request)?;
-        let admission = self.inner.gate.admit().map_err(gate::Closing::status)?;
+        let admission = self.inner.admit(&caller)?;
         self.inner.insights.stream(&caller.zone, which);
-        let asked = self.inner.lines.open(&caller.zone, line);
+        let asked = self.inner.lines.open(&caller, line);
         let (tx, rx) = tokio::sync::mpsc::channel(MAX_QUESTIONS);
         let response = respond(&caller, never_ok(ReceiverStream::new(rx)));
         let answers = request.into_inner();

@@ -20,7 +20,14 @@ use ursa_proto::kds::{
 use ursa_questions::question::{MAX_QUESTIONS, NoAnswer, Question, ZONE_TIMEOUT};
 use ursa_runtime::lease::within;
 
-use super::gate::{Admission, Closing};
+use super::{
+    caller::Caller,
+    gate::{Admission, Closing},
+};
+use crate::claims::Claims;
+
+/// Maximum number of streams of one zone and kind. A further stream ends the oldest, whose process then connects again.
+const MAX_STREAMS: usize = 8;
 
 /// The mesh and name of a Dataplane in its own zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,31 +64,70 @@ pub(super) struct PendingQuestion {
     answer: oneshot::Sender<Outcome>,
 }
 
-type Open = BTreeMap<(ZoneName, QuestionStream), mpsc::Sender<PendingQuestion>>;
+/// An open question stream, with the process and connection of the zone that opened it.
+struct Line {
+    instance: String,
+    session: u64,
+    questions: mpsc::Sender<PendingQuestion>,
+}
 
-/// The open question streams of all zones. A newer stream replaces an older one of the same zone. Clones share the streams.
-#[derive(Clone, Default)]
-pub struct QuestionStreams(Arc<Mutex<Open>>);
+/// The open streams of each zone and kind, oldest first.
+type Open = BTreeMap<(ZoneName, QuestionStream), Vec<Line>>;
+
+/// The open question streams of all zones. Clones share the streams.
+///
+/// Two processes of a zone can have streams at once, as while one replaces the other. A newer stream does not end an older one, because
+/// the older process may be the one that stays, and a zone does not open a stream again while its connection works.
+#[derive(Clone)]
+pub struct QuestionStreams {
+    open: Arc<Mutex<Open>>,
+    claims: Claims,
+}
 
 impl QuestionStreams {
+    pub(super) fn new(claims: Claims) -> Self {
+        Self {
+            open: Arc::default(),
+            claims,
+        }
+    }
+
     /// Registers a new stream of a zone, and returns its queue of questions.
-    pub(super) fn open(&self, zone: &ZoneName, line: QuestionStream) -> mpsc::Receiver<PendingQuestion> {
+    pub(super) fn open(&self, caller: &Caller, stream: QuestionStream) -> mpsc::Receiver<PendingQuestion> {
         let (questions, asked) = mpsc::channel(MAX_QUESTIONS);
-        let mut lines = self.0.lock();
-        lines.retain(|_, line| !line.is_closed());
-        lines.insert((zone.clone(), line), questions);
+        let mut open = self.open.lock();
+        open.retain(|_, lines| {
+            lines.retain(|line| !line.questions.is_closed());
+            !lines.is_empty()
+        });
+        let lines = open.entry((caller.zone.clone(), stream)).or_default();
+        if lines.len() >= MAX_STREAMS {
+            lines.remove(0);
+        }
+        lines.push(Line {
+            instance: caller.instance.clone(),
+            session: caller.session,
+            questions,
+        });
         asked
+    }
+
+    /// Returns the stream of the connection over which the zone syncs, or else the newest stream.
+    fn line(&self, zone: &ZoneName, stream: QuestionStream) -> Option<mpsc::Sender<PendingQuestion>> {
+        let owner = self.claims.owner(zone);
+        let syncs = |line: &&Line| {
+            owner
+                .as_ref()
+                .is_some_and(|owner| (&*owner.instance, owner.session) == (&*line.instance, line.session))
+        };
+        let open = self.open.lock();
+        let lines = open.get(&(zone.clone(), stream))?.iter().filter(|line| !line.questions.is_closed());
+        lines.max_by_key(syncs).map(|line| line.questions.clone())
     }
 
     /// Asks a zone about one of its proxies. Returns `None` if the zone has no stream for this question to this node.
     pub async fn ask(&self, zone: &ZoneName, proxy: NameInZone, question: Question) -> Option<Result<Bytes, NoAnswer>> {
-        let line = {
-            let lines = self.0.lock();
-            lines
-                .get(&(zone.clone(), QuestionStream::of(&question)))
-                .filter(|line| !line.is_closed())
-                .cloned()
-        }?;
+        let line = self.line(zone, QuestionStream::of(&question))?;
         let (answer, outcome) = oneshot::channel();
         let asked = PendingQuestion {
             id: uuid::Uuid::new_v4().to_string(),
@@ -257,9 +303,8 @@ pub(super) async fn run<E: Exchange>(
                 Err(status) => return status,
             },
             next = asked.recv() => {
-                // A newer stream of the zone took over.
                 let Some(PendingQuestion { id, proxy, question, answer }) = next else {
-                    return Status::cancelled("a newer stream of the zone took over");
+                    return Status::unavailable("the zone has opened too many streams");
                 };
                 open.retain(|_, (asker, _)| !asker.is_closed());
                 if questions.try_send(Ok(E::question(id.clone(), proxy, &question))).is_ok() {

@@ -178,7 +178,7 @@ fn observe(inner: &Inner, zone: &ZoneName, report: Report) {
         }
         Report::PendingDeletions {
             kind,
-            deletions: PendingDeletions { keys, wait },
+            deletions: PendingDeletions { keys, wait, .. },
         } => {
             if !keys.is_empty() {
                 warn!(type_url = %kind, resources = ?keys, until = ?wait, "the zone's first set lacks resources that it had; their deletion is pending: see /held-removals");

@@ -162,7 +162,7 @@ pub(crate) fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIde
 
 /// Returns the op that removes these roots from this zone's MeshTrust for the identity, or `None`
 /// if it contains none of them.
-pub(super) fn unpublish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, roots: &Bundle) -> Option<Op> {
+pub(crate) fn unpublish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, roots: &Bundle) -> Option<Op> {
     let stored = &local_trust(&mesh.trusts, identity)?.spec;
     let is_among = |bundle: &CaBundle| {
         let parsed = bundle.pem.as_ref().and_then(|pem| Bundle::parse(&pem.value).ok());

@@ -36,11 +36,13 @@ use super::{
     insight::Insights,
     metadata,
 };
-use crate::{connections::Connections, metrics::XdsMetrics, traffic::Traffic};
+use crate::{connections::Connections, metrics::XdsMetrics, recovery::Hold, traffic::Traffic};
 
+mod held;
 mod on_demand;
 mod stream;
 
+use held::HeldStream;
 use on_demand::OnDemand;
 use stream::StreamTask;
 
@@ -67,6 +69,7 @@ pub struct AdsServer {
     pub traffic: Traffic,
     pub tasks: Tasks,
     pub require_token: bool,
+    pub hold: Hold,
 }
 
 impl DeltaAds for AdsServer {
@@ -109,6 +112,8 @@ impl AdsServer {
             }
         };
         let Some(first) = first else { return Ok(()) };
+        let tokens = &self.registrar.tokens;
+        let (revocations, accepted) = (tokens.uses.revocations(), OffsetDateTime::now_utc());
         let admitted = tokio::select! {
             () = cancel.cancelled() => return Err(Status::unavailable("the zone control plane is stopping")),
             // Boxed, because this large future would otherwise take memory for as long as the stream lasts.
@@ -139,7 +144,30 @@ impl AdsServer {
             Reason::ProxyConnected,
             format!("its configuration stream began{}", from(address)),
         );
-        let result = stream.run(first, &mut requests, &cancel).instrument(span).await;
+        let token = token.as_deref().filter(|_| self.require_token);
+        tokens.uses.opened(&proxy, registration.stream(), token);
+        let ticket = (!first.initial_resource_versions.is_empty())
+            .then(|| self.hold.enter(&proxy))
+            .flatten();
+        let held = ticket.map(|ticket| HeldStream {
+            server: self,
+            proxy: &proxy,
+            responses,
+            registration: &registration,
+            ticket,
+        });
+        let first = match held {
+            Some(held) => Box::pin(held.run(first, &mut requests, &cancel)).await,
+            None => Ok(vec![first]),
+        };
+        let result = match first {
+            Ok(first) => tokio::select! {
+                result = stream.run(first, &mut requests, &cancel).instrument(span) => result,
+                denied = tokens.revoked(&proxy, token, accepted, revocations) => Err(Status::unauthenticated(denied.to_string())),
+            },
+            Err(status) => Err(status),
+        };
+        tokens.uses.closed(&proxy, registration.stream());
         self.metrics.connected(-1);
         drop(registration);
         self.insights.disconnected(&proxy, &subscription);

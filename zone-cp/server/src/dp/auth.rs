@@ -17,6 +17,8 @@ use ursa_state::View;
 use ursa_sync::scope::KEPT_PREFIX;
 use ursa_zone_world::{identity, proxy::ProxyId, world::MeshWorld};
 
+use super::token_uses::TokenUses;
+
 /// Why a proxy is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum Denied {
@@ -53,6 +55,7 @@ pub enum Denied {
 pub struct Tokens {
     views: watch::Receiver<View>,
     verifiers: Arc<Verifiers<DataplaneClaims>>,
+    pub uses: TokenUses,
 }
 
 impl Tokens {
@@ -60,6 +63,7 @@ impl Tokens {
         Self {
             views,
             verifiers: Arc::default(),
+            uses: TokenUses::default(),
         }
     }
 
@@ -86,7 +90,26 @@ impl Tokens {
 
     /// Checks that a token may act for the proxy of a stored Dataplane, such as to drain it or to read its hostnames.
     pub fn may_speak_for(&self, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
-        check_bounds(&self.claims(proxy, token, now)?, proxy, stored)
+        check_bounds(&self.claims(proxy, token, now)?, proxy, stored)?;
+        self.uses.shown(proxy, token.unwrap_or_default());
+        Ok(())
+    }
+
+    /// Waits until a token that was valid at `accepted` is revoked, or loses its signing key. Its expiry ends no stream.
+    pub(super) async fn revoked(
+        &self,
+        proxy: &ProxyId,
+        token: Option<&str>,
+        accepted: OffsetDateTime,
+        mut changes: watch::Receiver<()>,
+    ) -> Denied {
+        use token::Error::{BadSignature, Revoked, UnknownKey};
+        while changes.changed().await.is_ok() {
+            if let Err(denied @ Denied::Token(Revoked { .. } | UnknownKey(_) | BadSignature)) = self.claims(proxy, token, accepted) {
+                return denied;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Checks that a token is also valid for the stored Dataplane that a proxy is about to replace. Otherwise a token that is not bound to

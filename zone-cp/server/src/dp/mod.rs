@@ -20,5 +20,6 @@ pub mod questions;
 mod registrar;
 mod side_stream;
 mod succession;
+pub mod token_uses;
 pub mod traffic;
 pub mod zone_acks;

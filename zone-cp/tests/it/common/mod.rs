@@ -167,6 +167,7 @@ impl TestZone {
             connections: connections.clone(),
         };
         let ads = AdsServer {
+            hold: ursa_zone_cp::recovery::Hold::default(),
             registrar: registrar.clone(),
             worlds: world_views.clone(),
             connections: connections.clone(),

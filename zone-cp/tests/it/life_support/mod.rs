@@ -213,6 +213,7 @@ impl Life {
             traffic: traffic.clone(),
         };
         let ads = AdsServer {
+            hold: ursa_zone_cp::recovery::Hold::default(),
             registrar: registrar.clone(),
             worlds: world_views.clone(),
             connections: connections.clone(),

@@ -39,7 +39,7 @@ pub fn class(way: Way) -> Class {
     match way {
         Way::Down => Class::ToZones {
             hash_suffix: true,
-            line: ReleaseLine::Ursa,
+            line: ReleaseLine::OURS,
         },
         Way::Up => Class::ToGlobal {
             zone: "east".parse().unwrap(),

@@ -121,3 +121,28 @@ async fn a_stock_zone_answers_what_kuma_knows() {
         assert!(why.contains("does not know this question"), "{why}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_zone_still_answers_after_another_of_its_processes_has_come_and_gone() {
+    let global = Global::start().await;
+    let west = Zone::start(&global, "west", 0xa1);
+    west.connected().await;
+    west.put(
+        Kind::Dataplane,
+        "web",
+        json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 80}]}}),
+    );
+    let wanted = answered(&global, "west", "web", STATS).await;
+    let token = global.token("west");
+    let pairs = [("client-id", "west"), ("authorization", token.as_str())];
+    let mut client = GlobalKdsServiceClient::new(global.channel().await);
+    let (stats, rx) = mpsc::channel::<StatsResponse>(4);
+    let asked = client.stream_stats(request(ReceiverStream::new(rx), &pairs)).await.unwrap();
+    assert_eq!(
+        ask(&global, "west", "web", STATS).await,
+        Some(wanted.clone()),
+        "the process that syncs answers"
+    );
+    drop((stats, asked));
+    assert_eq!(ask(&global, "west", "web", STATS).await, Some(wanted));
+}

@@ -111,12 +111,14 @@ impl<'a> StreamTask<'a> {
 
     pub(super) async fn run(
         mut self,
-        first: DeltaDiscoveryRequest,
+        first: Vec<DeltaDiscoveryRequest>,
         requests: &mut Requests,
         cancel: &CancellationToken,
     ) -> Result<Left, Status> {
         info!("proxy connected");
-        self.request(first).await?;
+        for request in first {
+            self.request(request).await?;
+        }
         loop {
             let behind = self.lag.deadline();
             tokio::select! {

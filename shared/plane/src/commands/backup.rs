@@ -1,4 +1,4 @@
-//! `global-cp backup`: writes all data of a running control plane into one encrypted file. Subcommands generate the keys and
+//! The command `backup`: writes all data of a running control plane into one encrypted file. Subcommands generate the keys and
 //! inspect a backup. A backup gets its final name only when it is complete.
 
 mod folder;
@@ -21,14 +21,14 @@ use ursa_pki::age::{Identity, Recipient};
 use ursa_runtime::{fs, text};
 use ursa_store::backup::{Backup, Head};
 
-use crate::admin::Access;
+use super::{NodeConfig, admin::Access};
 
 /// Maximum size of a key file: a few hundred keys.
 const MAX_KEYS: u64 = 64 * 1024;
 /// Number of downloaded bytes between two progress messages.
 const STEP: u64 = 16 * 1024 * 1024;
 
-/// Flags of `global-cp backup`.
+/// Flags of the command `backup`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -37,7 +37,7 @@ pub struct Args {
     take: CreateArgs,
 }
 
-/// Subcommands of `global-cp backup`.
+/// Subcommands of the command `backup`.
 #[derive(Subcommand)]
 enum Command {
     /// Create a key pair: write the identity file (mode 0600) that decrypts backups, and print the recipient that encrypts them.
@@ -91,10 +91,10 @@ struct Inspect {
 /// # Errors
 /// Fails if the control plane is unreachable or refuses, if a file cannot be written, or if a file is not a backup. The message
 /// says what to do.
-pub fn run(args: &Args) -> LocalBoxFuture<'_, Result<()>> {
+pub fn run<C: NodeConfig>(args: &Args) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
         match &args.command {
-            None => args.take.run().await,
+            None => args.take.run::<C>().await,
             Some(Command::Keys(keys)) => keys.run(),
             Some(Command::Inspect(inspect)) => inspect.run(),
         }
@@ -172,7 +172,7 @@ impl Inspect {
 }
 
 impl CreateArgs {
-    fn recipients(&self) -> Result<Vec<Recipient>> {
+    fn recipients(&self, program: &str) -> Result<Vec<Recipient>> {
         let mut texts = self.recipients.clone();
         if let Some(path) = &self.recipient_file {
             let text = text::read(path, MAX_KEYS).with_context(|| format!("cannot read {}", path.display()))?;
@@ -186,20 +186,20 @@ impl CreateArgs {
         let recipients: Vec<Recipient> = parsed.collect::<Result<_, _>>()?;
         if recipients.is_empty() {
             bail!(
-                "--recipient or --recipient-file is needed: a backup holds every Secret and is always encrypted; `global-cp backup keys` makes a key"
+                "--recipient or --recipient-file is needed: a backup holds every Secret and is always encrypted; `{program} backup keys` makes a key"
             );
         }
         Ok(recipients)
     }
 
-    async fn run(&self) -> Result<()> {
-        let recipients = self.recipients()?;
+    async fn run<C: NodeConfig>(&self) -> Result<()> {
+        let recipients = self.recipients(C::PROGRAM)?;
         let out = match (&self.out, &self.out_dir) {
             (Some(out), _) => out.clone(),
             (None, Some(dir)) => folder::new_file(dir)?,
             (None, None) => bail!("--out is needed: the file to write, or - for stdout; or --out-dir, a folder of backups"),
         };
-        let admin = self.access.open()?;
+        let admin = self.access.open::<C>()?;
         let texts: Vec<String> = recipients.iter().map(ToString::to_string).collect();
         let body = json!({ "recipients": texts });
         if out.as_os_str() == "-" {

@@ -4,7 +4,7 @@
 //! The server's certificate must be signed by the configured CA. The token is sent only to that server, and is never printed.
 
 use std::{
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -20,10 +20,10 @@ use ursa_client::{CONNECT, Change, Connection, RESPONSE_TIMEOUT, request};
 use ursa_pki::token::{UserClaims, visible_fault};
 use ursa_runtime::{
     address::{self, Server},
-    config, text, tls,
+    text, tls,
 };
 
-use crate::config::Config;
+use super::NodeConfig;
 
 /// Maximum size of a token file.
 const MAX_FILE: u64 = 1024 * 1024;
@@ -36,7 +36,7 @@ pub struct Access {
     /// The control plane's configuration file.
     #[arg(long, value_name = "FILE", env = "CONFIG_PATH")]
     pub config: Option<PathBuf>,
-    /// Address or URL of the REST API; a zone control plane works too.
+    /// Address or URL of the REST API.
     #[arg(long, value_name = "HOST:PORT")]
     pub address: Option<String>,
     /// PEM file with the control plane's CA.
@@ -60,13 +60,13 @@ impl Access {
     ///
     /// # Errors
     /// Fails if a file cannot be read or the configuration is invalid.
-    pub fn open(&self) -> Result<Admin> {
-        let config = config::load::<Config>(self.config.as_deref(), &serde_json::json!({}))?;
+    pub fn open<C: NodeConfig>(&self) -> Result<Admin> {
+        let config = C::read(self.config.as_deref(), None, false)?;
         let address = match &self.address {
             Some(address) => address::parse(address).map_err(|why| anyhow::anyhow!("--address: {address:?} {why}"))?,
-            None => reachable(&config),
+            None => reachable(config.api),
         };
-        let ca_file = self.ca_file.clone().unwrap_or_else(|| ca_file(&config));
+        let ca_file = self.ca_file.clone().unwrap_or_else(|| config.ca_file());
         let unreadable = |file: &Path, flag: &str| format!("cannot read {}; {flag} names another file", file.display());
         let ca = tls::read_pem(&ca_file).with_context(|| unreadable(&ca_file, "--ca-file"))?;
         let token_file = self.token_file.clone().unwrap_or_else(|| config.data_dir.join("admin-user-token"));
@@ -80,19 +80,9 @@ impl Access {
     }
 }
 
-/// Returns the path of the CA that signed the server certificate of a control plane with this configuration.
-pub fn ca_file(config: &Config) -> PathBuf {
-    match (&config.tls.ca_file, &config.tls.cert_file, &config.cluster) {
-        (Some(ca), ..) => ca.clone(),
-        (None, None, Some(cluster)) => cluster.ca_file.clone(),
-        _ => config.data_dir.join("tls/ca.crt"),
-    }
-}
-
 /// Returns the address at which this machine reaches the configured API. A wildcard address is replaced by IPv4 loopback, which
 /// also works in a container without IPv6.
-fn reachable(config: &Config) -> String {
-    let mut address = config.api.address;
+fn reachable(mut address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
@@ -181,19 +171,24 @@ mod tests {
 
     #[test]
     fn what_is_not_given_comes_from_the_configuration() {
-        let mut config = Config::default();
-        assert_eq!(reachable(&config), "127.0.0.1:5682");
-        assert_eq!(ca_file(&config), Path::new("/var/lib/ursa/global-cp/tls/ca.crt"));
-        config.api.address = "[::]:1".parse().unwrap();
-        assert_eq!(reachable(&config), "127.0.0.1:1");
-        config.api.address = "10.0.0.1:1".parse().unwrap();
-        assert_eq!(reachable(&config), "10.0.0.1:1");
-        config.cluster = Some(ursa_plane::config::Cluster {
+        let reached = ["0.0.0.0:5682", "[::]:1", "10.0.0.1:1"].map(|address| reachable(address.parse().unwrap()));
+        assert_eq!(reached, ["127.0.0.1:5682", "127.0.0.1:1", "10.0.0.1:1"]);
+        let mut node = crate::commands::NodeSettings {
+            zone: None,
+            data_dir: "/data".into(),
+            id: 1,
+            cluster: None,
+            api: crate::config::everywhere(5682),
+            tls: crate::config::Tls::default(),
+            encryption: crate::config::Encryption::default(),
+        };
+        assert_eq!(node.ca_file(), Path::new("/data/tls/ca.crt"));
+        node.cluster = Some(crate::config::Cluster {
             ca_file: "/cluster/ca.crt".into(),
             ..Default::default()
         });
-        assert_eq!(ca_file(&config), Path::new("/cluster/ca.crt"));
-        config.tls.ca_file = Some("/tls/ca.crt".into());
-        assert_eq!(ca_file(&config), Path::new("/tls/ca.crt"));
+        assert_eq!(node.ca_file(), Path::new("/cluster/ca.crt"));
+        node.tls.ca_file = Some("/tls/ca.crt".into());
+        assert_eq!(node.ca_file(), Path::new("/tls/ca.crt"));
     }
 }

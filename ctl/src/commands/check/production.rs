@@ -1,0 +1,28 @@
+//! The part of `ursactl check` that `--production` adds.
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_diagnosis::check::{Check, Report, production::NAME};
+
+/// The points of the checklist that no program can check.
+pub(super) const BY_HAND: &str = "
+Check the rest of docs/operate/production-checklist.md by hand:
+  - The global control plane keeps a majority without any one site, and zones reach all of its nodes.
+  - Each zone in Kubernetes has at least two Pods of its control plane.
+  - People have their own tokens, and only your monitoring reaches ports 5680 and 5676.
+  - Backups and keys are copied to other places, and you have tested a restore.
+  - Prometheus has loaded the alerts, and you keep the logs.
+";
+
+/// Returns the control plane's findings about the production checklist.
+pub(super) fn checks(context: &Context) -> Result<Vec<Check>> {
+    let unsupported = || Error::failed("the control plane is Kuma or older than 0.5, so it cannot check the production checklist");
+    let report: Report = Client::new(context)?
+        .read_as("/_health?production=true")
+        .map_err(|error| match error.exit() {
+            Exit::NotFound => unsupported(),
+            _ => error,
+        })?;
+    let checks = report.checks.into_iter().filter(|check| check.check == NAME);
+    report.checks_production.then(|| checks.collect()).ok_or_else(unsupported)
+}

@@ -1,0 +1,331 @@
+//! `ursactl upgrade check`: reads a running mesh, and prints the steps and the notes that concern its upgrade to the version of this program.
+//!
+//! It uses only routes that earlier releases have, because it runs before the upgrade.
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::{Args, Subcommand};
+use serde_json::Value;
+use ursa_api::{cluster::ClusterView, index::Index};
+use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_diagnosis::listed;
+use ursa_model::{Kind, Labels, capabilities::Release, labels};
+
+use self::notes::{Condition, Note, Time};
+use crate::access::Access;
+use crate::health::Overview;
+use crate::resource::{ZONE, display_name, label};
+use crate::table::{Cell, Table};
+use crate::terminal::{Paint, line, print, width};
+use crate::text::wrap;
+
+mod notes;
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum Upgrade {
+    /// Show the order of an upgrade to this program's version, and the changes that concern your mesh; it changes nothing
+    Check(Check),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Check {
+    /// The version to upgrade from [default: that of the oldest control plane]
+    #[arg(long, value_name = "VERSION", value_parser = release)]
+    from: Option<Release>,
+    /// Also show the notes that do not seem to concern your mesh
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    pub access: Access,
+}
+
+fn release(text: &str) -> std::result::Result<Release, String> {
+    let known = text
+        .trim_start_matches('v')
+        .parse()
+        .ok()
+        .filter(|given| Release::all().any(|release| release == *given));
+    known.ok_or_else(|| {
+        format!(
+            "must be one of {}",
+            Vec::from_iter(Release::all().map(|release| release.to_string())).join(", ")
+        )
+    })
+}
+
+/// What runs in the mesh.
+struct Mesh {
+    is_global: bool,
+    /// The release of the oldest node of the control plane that answers.
+    own: Release,
+    cluster: ClusterView,
+    /// Each zone's release, and whether the zone is connected. Kuma has no release.
+    zones: BTreeMap<String, (Option<Release>, bool)>,
+    /// The number of proxies that are older than this program, by zone.
+    old_proxies: BTreeMap<String, usize>,
+    proxies: Vec<Value>,
+}
+
+/// Reads a list. A kind that the control plane lacks has no resources.
+fn list(client: &mut Client, path: &str) -> Result<Vec<Value>> {
+    match client.list(path, usize::MAX) {
+        Err(error) if error.exit() == Exit::NotFound => Ok(Vec::new()),
+        listed => listed,
+    }
+}
+
+/// Finds the release of the node that answers. Releases up to 0.4 all report the same number, so their routes tell them apart.
+fn own_release(client: &mut Client) -> Result<Release> {
+    let index: Index = client.read_as("/")?;
+    if let Some(release) = Release::of_control_plane(&index.version) {
+        return Ok(release);
+    }
+    let has_type = |types: &Value, kind: Kind| {
+        types["resources"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|one| one["name"] == kind.name())
+    };
+    let types = client.get("/_resources")?;
+    Ok(match client.find("/_health")? {
+        Some(health) if health["checksItself"] == true => Release::V0_5,
+        Some(_) => Release::V0_4,
+        None if has_type(&types, Kind::CaRotation) || has_type(&types, Kind::Rollout) => Release::V0_3,
+        None if has_type(&types, Kind::MeshJWT) => Release::V0_2,
+        None => Release::V0_1,
+    })
+}
+
+impl Mesh {
+    fn read(client: &mut Client) -> Result<Self> {
+        let cluster = client
+            .find("/cluster")?
+            .ok_or_else(|| Error::failed("the control plane is not Ursa: see docs/guides/migrate-from-kuma.md"))?;
+        let cluster: ClusterView = typed(&cluster)?;
+        let levels = cluster.members.iter().filter_map(|member| member.feature_levels);
+        let own = levels
+            .map(|levels| Release::of_level(levels.max))
+            .fold(own_release(client)?, Release::min);
+        let is_global = client.find("/zones/_applied").is_ok_and(|applied| applied.is_some());
+        let zones = if is_global { list(client, "/zones/_overview")? } else { Vec::new() };
+        let zone = |zone: &Value| {
+            let insight = Overview::of(zone).zone_insight.unwrap_or_default();
+            (display_name(zone).to_owned(), (insight.release(), insight.is_online()))
+        };
+        let proxies = list(client, "/dataplanes/_overview")?;
+        let mut old_proxies = BTreeMap::new();
+        for proxy in &proxies {
+            let version = Overview::of(proxy).connection().version;
+            let is_kumas = version.parse::<Release>().is_ok_and(|number| number > Release::CURRENT) && !version.contains("ursa");
+            if !is_kumas && Release::of_version(&version).is_none_or(|release| release < Release::CURRENT) {
+                *old_proxies.entry(label(proxy, ZONE).to_owned()).or_default() += 1;
+            }
+        }
+        Ok(Self {
+            is_global,
+            own,
+            cluster,
+            zones: zones.iter().map(zone).collect(),
+            old_proxies,
+            proxies,
+        })
+    }
+
+    fn oldest(&self) -> Release {
+        self.zones.values().filter_map(|(release, _)| *release).fold(self.own, Release::min)
+    }
+
+    fn title(&self) -> &'static str {
+        if self.is_global {
+            "the global control plane"
+        } else {
+            "this zone's control plane"
+        }
+    }
+
+    fn versions(&self) -> String {
+        let mut table = Table::new(["PART", "VERSION", "OLDER PROXIES"]);
+        let count = |count: usize| Cell::from(count.to_string());
+        let own_proxies = if self.is_global {
+            Cell::from("")
+        } else {
+            count(self.old_proxies.values().sum())
+        };
+        table.row([self.title().into(), self.own.to_string().into(), own_proxies]);
+        for (zone, (release, is_online)) in &self.zones {
+            let version = match *release {
+                Some(Release::V0_3) => "0.3 or older".to_owned(),
+                Some(release) => release.to_string(),
+                None => "Kuma, or never connected".to_owned(),
+            };
+            let version = version + if *is_online { "" } else { " (offline)" };
+            table.row([
+                format!("zone {zone}").into(),
+                version.into(),
+                count(self.old_proxies.get(zone).copied().unwrap_or_default()),
+            ]);
+        }
+        table.render(width(), Paint::stdout())
+    }
+
+    /// Returns the steps from the oldest control plane to the release `to`.
+    fn steps(&self, to: Release) -> Vec<String> {
+        let mut steps = Vec::new();
+        let unwell = self
+            .cluster
+            .members
+            .iter()
+            .filter(|member| !member.healthy)
+            .map(|member| member.id.to_string());
+        if let Some(nodes) = Some(listed(unwell)).filter(|nodes| !nodes.is_empty()) {
+            steps.push(format!(
+                "Start or remove node {nodes}, which does not answer. Otherwise a restart may cost the majority."
+            ));
+        }
+        steps.push("Make a backup (docs/operate/backup.md), and do what the notes under \"Before\" say.".to_owned());
+        if self.own < to {
+            let leader = self.cluster.leader.filter(|_| self.cluster.members.len() > 1);
+            let order = leader
+                .map(|leader| format!(", one node after the other, and the leader last (now node {leader})"))
+                .unwrap_or_default();
+            steps.push(format!("Upgrade {} to {to}{order}.", self.title()));
+        }
+        let older = self
+            .zones
+            .iter()
+            .filter(|(_, (release, _))| release.is_some_and(|release| release < to));
+        if let Some(zones) = Some(Vec::from_iter(older.map(|(zone, _)| zone.as_str())).join(", ")).filter(|zones| !zones.is_empty()) {
+            steps.push(format!(
+                "Upgrade these zones to {to}, one after the other, and run `ursactl check` after each: {zones}."
+            ));
+        }
+        steps.push("Do what the notes under \"After\" say.".to_owned());
+        steps
+    }
+}
+
+/// Decides which notes concern the mesh. It reads each kind once.
+struct Judge<'a> {
+    client: &'a mut Client,
+    mesh: &'a Mesh,
+    lists: BTreeMap<Kind, Vec<Value>>,
+}
+
+impl Judge<'_> {
+    /// Returns `None` if the note does not concern the mesh. Otherwise it returns the resources that it is about, which may be none.
+    fn concerns(&mut self, note: &Note) -> Result<Option<BTreeSet<String>>> {
+        let mut names = BTreeSet::new();
+        for condition in &note.conditions {
+            let runs = |in_kubernetes: bool| {
+                self.mesh
+                    .proxies
+                    .iter()
+                    .any(|proxy| (label(proxy, labels::ENV) == labels::KUBERNETES) == in_kubernetes)
+            };
+            let holds = match condition {
+                Condition::Always => true,
+                Condition::Kubernetes => runs(true),
+                Condition::Machines => runs(false),
+                Condition::Uses(any) => {
+                    let mut found = false;
+                    for capability in any {
+                        let kind = capability.kind;
+                        if !self.lists.contains_key(&kind) {
+                            self.lists.insert(kind, list(self.client, &format!("/{}", kind.descriptor().path))?);
+                        }
+                        let all = self.lists.get(&kind).into_iter().flatten();
+                        for resource in all.filter(|resource| capability.is_used(&Labels::new(), resource.get("spec").unwrap_or(resource)))
+                        {
+                            found = true;
+                            names.insert(format!("{kind} {}", display_name(resource)));
+                        }
+                    }
+                    found
+                }
+            };
+            if !holds {
+                return Ok(None);
+            }
+        }
+        Ok(Some(names))
+    }
+}
+
+/// Wraps a text. Its first line begins with `mark`, and the others are indented as far.
+fn hanging(mark: &str, text: &str) -> String {
+    let lines = wrap(&line(text), width().unwrap_or(120).saturating_sub(mark.len()).max(20));
+    let indented = |(index, text): (usize, &String)| format!("{:<1$}{text}\n", if index == 0 { mark } else { "" }, mark.len());
+    lines.iter().enumerate().map(indented).collect()
+}
+
+impl Check {
+    pub fn run(&self) -> Result<()> {
+        let mut client = self.access.open()?;
+        let mesh = Mesh::read(&mut client)?;
+        let from = self.from.unwrap_or(mesh.oldest());
+        let mut out = mesh.versions() + "\n";
+        let Some(to) = Release::all().find(|release| *release > from) else {
+            out += &match mesh.old_proxies.values().sum::<usize>() {
+                _ if from > Release::CURRENT => {
+                    format!("The mesh is newer than this ursactl ({}): use a newer ursactl.\n", Release::CURRENT)
+                }
+                0 => {
+                    format!("Everything runs {from}. To prepare the next upgrade, run this command with the ursactl of the next version.\n")
+                }
+                count => format!(
+                    "All control planes run {from}. Restart the {count} older proxies with the new version: docs/operate/upgrade.md\n"
+                ),
+            };
+            let previous = Release::all().rfind(|release| *release < from).map(|previous| previous.to_string());
+            out += &previous
+                .map(|previous| format!("For the notes of the last upgrade: ursactl upgrade check --from {previous}\n"))
+                .unwrap_or_default();
+            return print(&out);
+        };
+        out += &format!("From {from} to {to}, in this order:\n");
+        let mut steps = mesh.steps(to);
+        steps.push(match to < Release::CURRENT {
+            true => format!("Run this command again: do not skip a version on the way to {}.", Release::CURRENT),
+            false => "Restart the proxies with the new version. The old ones keep working until then.".to_owned(),
+        });
+        out.extend(steps.iter().zip(1..).map(|(step, number)| hanging(&format!("  {number}. "), step)));
+        let (all, mut shown) = (notes::of(from), 0);
+        let mut judge = Judge {
+            client: &mut client,
+            mesh: &mesh,
+            lists: BTreeMap::new(),
+        };
+        for time in [Time::Before, Time::During, Time::After] {
+            let mut texts = Vec::new();
+            for note in all.iter().filter(|note| note.time == time) {
+                let names = if note.conditions.is_empty() { None } else { judge.concerns(note)? };
+                match names.or_else(|| self.all.then(BTreeSet::new)) {
+                    Some(names) if names.is_empty() => texts.push(hanging("  - ", &note.text)),
+                    Some(names) => texts.push(hanging("  - ", &format!("{} See: {}.", note.text, listed(&names)))),
+                    None => {}
+                }
+            }
+            shown += texts.len();
+            if !texts.is_empty() {
+                out += &format!("\n{time:?}:\n{}", texts.concat());
+            }
+        }
+        out += &match mesh.cluster.feature_level > from.level() {
+            true => format!(
+                "\nThe data of {} has features that {from} would misread, so {from} refuses to start on it.\n",
+                mesh.title()
+            ),
+            false => format!(
+                "\nYou can go back to {from} until you use a feature that {from} would misread: docs/operate/upgrade.md#downgrade\n"
+            ),
+        };
+        if shown < all.len() {
+            out += &format!(
+                "{} more notes are about scripts, harmless changes, or features that you do not use: --all shows them.\n",
+                all.len() - shown
+            );
+        }
+        print(&out)
+    }
+}

@@ -1,0 +1,147 @@
+//! The tokens of users, zones and proxies: `GET /tokens`, `POST /tokens/revoke` and `POST /tokens/rotate-key`.
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use ursa_questions::survey::Proxies;
+use ursa_traffic::picture::Missing;
+
+/// The kind of a token's holder.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum TokenKind {
+    #[default]
+    User,
+    Zone,
+    Dataplane,
+}
+
+impl fmt::Display for TokenKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::User => "user",
+            Self::Zone => "zone",
+            Self::Dataplane => "dataplane",
+        })
+    }
+}
+
+/// Whether a token is accepted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum TokenState {
+    #[default]
+    Valid,
+    Expired,
+    Revoked,
+    KeyRemoved,
+}
+
+/// The facts of a token, without the token itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct TokenInfo {
+    /// The token's claim `jti`.
+    pub id: String,
+    pub kind: TokenKind,
+    /// The name of the user or zone. For a proxy, its name or else its workload; empty if the token is for any proxy of the mesh.
+    pub holder: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub mesh: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+    /// The number of the key that has signed the token.
+    pub key_id: String,
+    /// When the token was issued, in seconds since 1970. It is 0 if that is not known.
+    pub issued_at: i64,
+    /// When the token expires, in seconds since 1970.
+    pub expires_at: i64,
+    /// The user who has asked for the token, if this control plane has issued it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub issued_by: String,
+    pub state: TokenState,
+    /// The connected proxies, or the zone, that use the token.
+    pub used_by: Proxies,
+}
+
+impl TokenInfo {
+    /// Names the holder in words, such as `user jane`.
+    pub fn title(&self) -> String {
+        match (self.kind, self.holder.as_str()) {
+            (TokenKind::Dataplane, "") => format!("any proxy of mesh {}", self.mesh),
+            (TokenKind::Dataplane, holder) => format!("proxy {holder} of mesh {}", self.mesh),
+            (kind, holder) => format!("{kind} {holder}"),
+        }
+    }
+}
+
+/// The response of `GET /tokens`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct TokenList {
+    /// The tokens that this control plane has issued, and those that are in use.
+    pub items: Vec<TokenInfo>,
+    /// The zones whose tokens in use are not known.
+    pub missing: Vec<Missing>,
+}
+
+/// The request of `POST /tokens/revoke`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Revocation {
+    /// The token's id. It must be given.
+    pub id: String,
+    /// The token's kind. It must be given if `GET /tokens` does not list the token.
+    pub kind: Option<TokenKind>,
+    /// With the kind `dataplane`: the token's mesh.
+    pub mesh: String,
+    /// Whether the caller may revoke the token of this request.
+    pub force: bool,
+}
+
+/// What a rotation does with the signing keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum RotationStep {
+    /// Add a key, which signs new tokens. Old tokens stay valid.
+    #[default]
+    Begin,
+    /// Remove all keys but the newest.
+    Finish,
+    /// Add a key, and remove all others.
+    RevokeOld,
+}
+
+/// The request of `POST /tokens/rotate-key`.
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KeyRotation {
+    pub kind: TokenKind,
+    /// With the kind `dataplane`: the mesh.
+    #[serde(default)]
+    pub mesh: String,
+    #[serde(default)]
+    pub step: RotationStep,
+    /// Whether the step `finish` may end tokens that are in use.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// The response of a revocation or of a key rotation.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct TokenChange {
+    /// What was done, in words.
+    pub done: String,
+    /// A new token for the caller, if the rotation has ended the caller's token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    pub warnings: Vec<String>,
+}
+
+/// The response of `POST /tokens/nodes`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct NodeAddresses {
+    /// The `host:port` at which the nodes reach each other, by node id. A single node has none.
+    pub nodes: std::collections::BTreeMap<u64, String>,
+}

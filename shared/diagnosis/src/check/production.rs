@@ -1,0 +1,144 @@
+//! The points of `docs/operate/production-checklist.md` that a control plane can check, for `ursactl check --production`.
+
+use std::collections::BTreeMap;
+
+use ursa_model::{Kind, Timestamp, labels};
+use ursa_questions::survey::Survey;
+use ursa_state::Catalog;
+
+use super::{Check, Report, ZoneChecks, plane::PlaneState};
+use crate::{Finding, Verdict, finding::named_zones, hazards};
+
+/// The name of the checks.
+pub const NAME: &str = "production";
+/// The newest backup may be this old, in milliseconds. A daily backup may then fail once.
+const BACKUP_AGE: u64 = 48 * HOUR;
+const HOUR: u64 = 3_600_000;
+
+/// The settings of the responding node that matter in production.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    pub anonymous_reads: bool,
+    /// Whether a global control plane accepts zones without a token.
+    pub accepts_any_zone: bool,
+    /// Whether Kubernetes stores the resources, so that the node has no data of its own.
+    pub in_kubernetes: bool,
+    /// Whether the data is encrypted with a key that is not in the data folder.
+    pub has_own_key: bool,
+    pub last_backup: Option<Timestamp>,
+}
+
+fn point(holds: bool, good: &str, bad: &str, advice: &str) -> Finding {
+    match holds {
+        true => Finding::ok(good),
+        false => Finding::new(Verdict::Failed, bad, advice),
+    }
+}
+
+/// Checks the settings, the nodes and the backups of a control plane.
+pub fn of_plane(state: &PlaneState, now: Timestamp) -> Vec<Finding> {
+    let Settings { last_backup, .. } = state.settings;
+    let mut found = vec![point(
+        !state.settings.anonymous_reads,
+        "Reading the API needs a token",
+        "Everybody who reaches the API can read policies, events and traffic",
+        "Set `login.anonymous_reads: false`. The charts' value `production` and `ursactl vm install --production` do that",
+    )];
+    found.extend(state.settings.accepts_any_zone.then(|| {
+        let message = "Everybody who reaches the port for zones can act as any zone";
+        Finding::new(
+            Verdict::Failed,
+            message,
+            "Give each zone a token, and remove `kds.require_zone_token: false`",
+        )
+    }));
+    if state.settings.in_kubernetes {
+        return found;
+    }
+    let members = state.cluster.iter().flat_map(|cluster| &cluster.members);
+    let voters = members.filter(|member| member.role.as_deref() != Some("learner")).count();
+    let age = last_backup.map(|made| now.0.saturating_sub(made.0));
+    found.extend([
+        point(
+            voters >= 3,
+            "The control plane survives the loss of a node",
+            "The control plane has fewer than three nodes, so it does not survive the loss of one",
+            "Add nodes with `ursactl vm invite-node`, or set the chart's value `replicas`",
+        ),
+        point(
+            state.settings.has_own_key,
+            "The key-encryption key is outside the data folder",
+            "A copy of the data folder discloses all Secrets, because the folder has its own key or is not encrypted",
+            "Set `encryption.key_file`, or the chart's value `encryption.existingSecret`",
+        ),
+        point(
+            age.is_some_and(|age| age <= BACKUP_AGE),
+            "A backup was made in the last 48 hours",
+            &age.map_or("No backup is known".to_owned(), |age| {
+                format!("The last backup is {} hours old", age / HOUR)
+            }),
+            "Schedule backups with `ursactl vm backup`, or the chart's value `backup.schedule`",
+        ),
+    ]);
+    found
+}
+
+/// Finds the zones that have exactly one ingress for a mesh.
+fn single_ingresses(catalog: &Catalog, mesh: &str) -> Option<Finding> {
+    let proxies = catalog.list_in(Kind::Dataplane, mesh);
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for ingress in proxies.iter().filter(|proxy| proxy.label(labels::LISTENER_ZONE_INGRESS).is_some()) {
+        *counts.entry(ingress.zone().unwrap_or_default()).or_default() += 1;
+    }
+    let single: Vec<&str> = counts.iter().filter(|(_, count)| **count == 1).map(|(zone, _)| *zone).collect();
+    (!counts.is_empty()).then(|| {
+        point(
+            single.is_empty(),
+            &format!("Each zone with an ingress for mesh {mesh} has several"),
+            &format!("Mesh {mesh} has only one ingress in {}", named_zones(&single)),
+            "Add a node to the zone with `ursactl vm invite-node`, or set the chart's value `ingress.replicas`",
+        )
+    })
+}
+
+/// Checks the identities, policies and ingresses of one mesh, or of all.
+pub fn of_meshes(catalog: &Catalog, only: Option<&str>) -> Vec<Finding> {
+    let meshes = catalog.list(Kind::Mesh);
+    let names = meshes
+        .iter()
+        .map(|mesh| mesh.name())
+        .filter(|name| only.is_none_or(|only| only == *name));
+    let of_mesh = |mesh| {
+        hazards::for_production(catalog, mesh)
+            .into_iter()
+            .chain(single_ingresses(catalog, mesh))
+    };
+    names.flat_map(of_mesh).collect()
+}
+
+impl Report {
+    /// Adds the findings of the production checklist. Zones with the same finding share one line.
+    pub fn add_production(&mut self, mut found: Vec<Finding>, zones: Option<&Survey<ZoneChecks>>) {
+        let mut alike = BTreeMap::<_, Vec<&str>>::new();
+        for zone in zones.iter().flat_map(|survey| &survey.zones) {
+            for Finding { verdict, message, advice } in &zone.production {
+                alike.entry((*verdict, message, advice)).or_default().push(&zone.zone);
+            }
+        }
+        let of_zones = |((verdict, message, advice), zones): ((Verdict, &String, &String), Vec<&str>)| {
+            Finding::new(verdict, format!("In {}: {message}", named_zones(&zones)), advice)
+        };
+        found.extend(alike.into_iter().map(of_zones));
+        let missing: Vec<&str> = zones
+            .iter()
+            .flat_map(|survey| &survey.missing)
+            .map(|missing| &*missing.zone)
+            .collect();
+        if !missing.is_empty() {
+            let message = format!("The settings of {} are not known", named_zones(&missing));
+            found.push(Finding::new(Verdict::Failed, message, "Connect or upgrade each of these zones"));
+        }
+        self.checks_production = true;
+        self.extend(Check::all(NAME, found));
+    }
+}

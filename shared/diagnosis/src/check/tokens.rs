@@ -1,0 +1,128 @@
+//! Warns before a token expires.
+
+use std::collections::BTreeMap;
+
+use ursa_api::tokens::{TokenInfo, TokenKind, TokenState};
+use ursa_pki::token::{Kind, Summary};
+
+use super::plane::expiry;
+use crate::{Finding, Verdict};
+
+const DAY: i64 = 86_400;
+/// The earliest warning comes this many seconds before a token expires.
+const MAX_NOTICE: i64 = 30 * DAY;
+/// A user's token that lives shorter than this many seconds is meant to expire, and gets no warning.
+const LONG_LIVED: i64 = 7 * DAY;
+
+/// Returns the facts of a token, without verifying it.
+pub fn describe(token: &str) -> Option<TokenInfo> {
+    let summary = Summary::of(token.trim())?;
+    Some(TokenInfo {
+        id: summary.id,
+        kind: match summary.kind {
+            Kind::User => TokenKind::User,
+            Kind::Zone => TokenKind::Zone,
+            Kind::Dataplane => TokenKind::Dataplane,
+        },
+        holder: summary.holder,
+        mesh: summary.mesh,
+        groups: summary.groups,
+        key_id: summary.key_id,
+        issued_at: summary.issued_at.map_or(0, |at| at.unix_timestamp()),
+        expires_at: summary.expires_at.unix_timestamp(),
+        ..TokenInfo::default()
+    })
+}
+
+/// Returns how many seconds before its expiry a token gets a warning. Machines renew a token earlier, when a third of its life is left.
+fn notice(token: &TokenInfo) -> i64 {
+    (token.expires_at.saturating_sub(token.issued_at) / 5).min(MAX_NOTICE)
+}
+
+/// Whether a token has expired, or soon will. `now` is in seconds since 1970.
+pub fn is_expiring(token: &TokenInfo, now: i64) -> bool {
+    token.expires_at.saturating_sub(now) < notice(token).max(1)
+}
+
+/// Returns the valid, long-lived token that expires last, for each user.
+pub fn of_users(issued: Vec<TokenInfo>) -> Vec<TokenInfo> {
+    let is_watched = |token: &TokenInfo| {
+        token.kind == TokenKind::User && token.state == TokenState::Valid && token.expires_at.saturating_sub(token.issued_at) >= LONG_LIVED
+    };
+    let mut watched: Vec<TokenInfo> = issued.into_iter().filter(is_watched).collect();
+    watched.sort_by_key(|token| token.expires_at);
+    let last: BTreeMap<String, TokenInfo> = watched.into_iter().map(|token| (token.holder.clone(), token)).collect();
+    last.into_values().collect()
+}
+
+/// Returns a finding for each token that has expired or soon will. `now` is in seconds since 1970.
+pub fn findings(tokens: &[TokenInfo], now: i64) -> Vec<Finding> {
+    let finding = |token: &TokenInfo| {
+        let (what, advice) = match token.kind {
+            TokenKind::User => (
+                format!("The token of {}", token.title()),
+                format!("Issue a new one with `ursactl token user`. If nobody needs it: `ursactl token revoke {}`", token.id),
+            ),
+            TokenKind::Zone => (
+                format!("The token of {}", token.title()),
+                "An expired token cannot reconnect. Run `ursactl vm renew` on the zone's machine, or put a token from `ursactl token zone` \
+                 into the file `global.token_file`"
+                    .to_owned(),
+            ),
+            TokenKind::Dataplane => (
+                format!("The token of proxy {}", token.used_by),
+                "An expired token cannot reconnect. Run `ursactl vm renew` on the proxy's machine, or put a token from \
+                 `ursactl token dataplane` into its token file"
+                    .to_owned(),
+            ),
+        };
+        expiry(&what, token.expires_at.saturating_sub(now), notice(token), &advice)
+    };
+    tokens.iter().map(finding).filter(|finding| finding.verdict > Verdict::Ok).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(kind: TokenKind, holder: &str, days: i64) -> TokenInfo {
+        TokenInfo {
+            kind,
+            holder: holder.to_owned(),
+            expires_at: days * DAY,
+            ..TokenInfo::default()
+        }
+    }
+
+    #[test]
+    fn the_warning_comes_in_the_last_fifth_of_a_life_and_at_most_30_days_before() {
+        let verdict = |days, now| {
+            let token = token(TokenKind::Zone, "east", days);
+            let verdict = findings(std::slice::from_ref(&token), now * DAY)
+                .pop()
+                .map(|finding| finding.verdict);
+            assert_eq!(is_expiring(&token, now * DAY), verdict.is_some());
+            verdict
+        };
+        let (soon, over) = (Some(Verdict::Warning), Some(Verdict::Failed));
+        assert_eq!([23, 25, 30].map(|now| verdict(30, now)), [None, soon, over]);
+        assert_eq!([334, 336].map(|now| verdict(365, now)), [None, soon]);
+    }
+
+    #[test]
+    fn only_the_last_long_lived_token_of_a_user_is_watched() {
+        let revoked = TokenInfo {
+            state: TokenState::Revoked,
+            ..token(TokenKind::User, "ci", 900)
+        };
+        let user = |holder, days| token(TokenKind::User, holder, days);
+        let all = vec![
+            user("ci", 90),
+            user("ci", 30),
+            revoked,
+            user("jane", 1),
+            token(TokenKind::Zone, "east", 30),
+        ];
+        assert_eq!(of_users(all), [user("ci", 90)]);
+    }
+}

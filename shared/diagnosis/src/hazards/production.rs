@@ -1,0 +1,119 @@
+//! Finds what is fine in a trial of a mesh, and a hazard in production.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use ursa_model::{Kind, duration::GoDuration};
+use ursa_policy::select::is_shadow;
+use ursa_state::Catalog;
+
+use super::{
+    identities::has_identity,
+    plain_text::is_permissive,
+    ports::Port,
+    survey::{Proxy, Survey},
+};
+use crate::{Finding, Verdict, listed};
+
+/// Whether `value` has a field `name` for which `is_wanted` holds, at any depth.
+fn has_field(value: &Value, name: &str, is_wanted: fn(&Value) -> bool) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(|item| has_field(item, name, is_wanted)),
+        Value::Object(fields) => fields
+            .iter()
+            .any(|(key, field)| key == name && is_wanted(field) || has_field(field, name, is_wanted)),
+        _ => false,
+    }
+}
+
+/// Whether a list of a permission has an entry that matches every caller of a trust domain, for all requests.
+fn allows_everybody(entries: &Value) -> bool {
+    let is_wide = |entry: &Value| {
+        let prefix = entry["spiffeID"]["value"]
+            .as_str()
+            .filter(|_| entry["spiffeID"]["type"] == "Prefix");
+        let has_no_path = prefix.is_some_and(|prefix| !prefix.trim_start_matches("spiffe://").trim_end_matches('/').contains('/'));
+        has_no_path && entry.as_object().is_some_and(|fields| fields.len() == 1)
+    };
+    entries.as_array().is_some_and(|entries| entries.iter().any(is_wide))
+}
+
+fn is_limit(timeout: &Value) -> bool {
+    timeout
+        .as_str()
+        .and_then(|text| text.parse::<GoDuration>().ok())
+        .is_some_and(|limit| !limit.0.is_zero())
+}
+
+/// Checks that a mesh encrypts and authorizes all calls, and limits their time. A mesh without proxies has no findings.
+pub(crate) fn for_production(catalog: &Catalog, mesh: &str) -> Vec<Finding> {
+    let survey = Survey::new(catalog, mesh);
+    if survey.proxies().is_empty() {
+        return Vec::new();
+    }
+    let with_field = |kind: Kind, name: &str, is_wanted: fn(&Value) -> bool| -> BTreeSet<String> {
+        let policies = survey.list(kind);
+        let found = policies
+            .iter()
+            .filter(|policy| !is_shadow(policy) && has_field(&policy.spec.value(), name, is_wanted));
+        found.map(|policy| survey.title(policy)).collect()
+    };
+    let unnamed = survey.proxies().iter().filter(|proxy| !has_identity(survey.identities(), proxy));
+    let unnamed: BTreeSet<String> = unnamed
+        .map(|proxy| survey.placed(proxy.resource.display_name(), &proxy.resource))
+        .collect();
+    let is_permissive = is_permissive(&survey);
+    let ports = survey.proxies().iter().filter_map(Proxy::parsed).flat_map(Port::inbounds);
+    let permissive: BTreeSet<String> = ports
+        .filter(|(port, _)| is_permissive(port))
+        .map(|(port, _)| port.title(&survey))
+        .collect();
+    let mut wide = with_field(Kind::MeshTrafficPermission, "allow", allows_everybody);
+    wide.extend(with_field(Kind::MeshTrafficPermission, "allowWithShadowDeny", allows_everybody));
+    let points = [
+        (
+            unnamed,
+            Verdict::Failed,
+            [
+                "a MeshIdentity selects every proxy",
+                "proxies without an identity neither encrypt nor authorize calls",
+            ],
+            "Apply a MeshIdentity that selects them",
+        ),
+        (
+            permissive,
+            Verdict::Failed,
+            [
+                "no port is Permissive",
+                "Permissive ports accept callers from outside the mesh without a permission",
+            ],
+            "Set the mode of their MeshTLS to Strict",
+        ),
+        (
+            wide,
+            Verdict::Warning,
+            [
+                "no permission allows a whole trust domain",
+                "permissions allow a whole trust domain",
+            ],
+            "`ursactl suggest permissions` writes narrower ones",
+        ),
+    ];
+    let finding = |(names, verdict, [good, bad], advice): (BTreeSet<String>, Verdict, [&str; 2], &str)| match names.is_empty() {
+        true => Finding::ok(format!("In mesh {mesh}, {good}")),
+        false => Finding::new(verdict, format!("In mesh {mesh}, {bad}: {}", listed(&names)), advice),
+    };
+    let mut found = Vec::from(points.map(finding));
+    if [Kind::MeshTimeout, Kind::MeshHTTPRoute]
+        .into_iter()
+        .all(|kind| with_field(kind, "requestTimeout", is_limit).is_empty())
+    {
+        let message = format!("In mesh {mesh}, no request has a timeout");
+        found.push(Finding::new(
+            Verdict::Warning,
+            message,
+            "`ursactl suggest timeouts` writes a MeshTimeout",
+        ));
+    }
+    found
+}

@@ -1,0 +1,142 @@
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::*;
+use crate::{
+    kind::{ALL, Tier},
+    schema::CHOICES,
+};
+
+/// Adds the path of each field and value below `path`.
+fn add_paths(schema: &Value, path: &str, paths: &mut BTreeSet<String>) {
+    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+        paths.insert(format!("{path}.{name}"));
+        add_paths(field, &format!("{path}.{name}"), paths);
+    }
+    for value in schema[CHOICES].as_array().into_iter().flatten() {
+        paths.insert(format!("{path}={}", value.as_str().unwrap()));
+    }
+    for (key, path) in [("items", path.to_owned()), ("additionalProperties", format!("{path}.*"))] {
+        if schema[key].is_object() {
+            add_paths(&schema[key], &path, paths);
+        }
+    }
+}
+
+#[test]
+fn the_table_has_every_kind_field_and_value() {
+    let mut paths: BTreeSet<String> = ALL.iter().map(Kind::to_string).collect();
+    for kind in ALL.iter().filter(|kind| kind.descriptor().tier_zone == Tier::Durable) {
+        add_paths(&kind.schema(), kind.name(), &mut paths);
+    }
+    let listed = lines().map(|line| line.split(' ').next().unwrap().to_owned());
+    let listed: BTreeSet<String> = listed.filter(|path| !path.contains('[')).collect();
+    let missing: Vec<String> = paths
+        .difference(&listed)
+        .map(|path| format!("{path} {}", Release::CURRENT))
+        .collect();
+    assert!(
+        missing.is_empty(),
+        "add these lines to capabilities/table.txt, with `protects` if an older program that ignores the field allows more:\n{}",
+        missing.join("\n")
+    );
+    assert_eq!(
+        Vec::from_iter(listed.difference(&paths)),
+        Vec::<&String>::new(),
+        "these do not exist"
+    );
+}
+
+#[test]
+fn each_line_names_a_release_and_a_release_that_adds_protection_has_its_own_level() {
+    assert_eq!(env!("CARGO_PKG_VERSION").parse(), Ok(Release::CURRENT));
+    assert_eq!(Release::all().next_back(), Some(Release::CURRENT));
+    for line in lines() {
+        let capability = Capability::parse(line).expect(line);
+        assert!(Release::all().any(|release| release == capability.since), "{line}");
+    }
+    for capability in unknown_to(Release::V0_4) {
+        let before = Release::all().rfind(|release| *release < capability.since).unwrap();
+        assert!(capability.since.level() > before.level(), "{capability} needs a new feature level");
+    }
+    assert_eq!([1, 2].map(Release::of_level), [Release::V0_4, Release::V0_5]);
+}
+
+#[test]
+fn versions_are_read_in_each_form() {
+    let versions = ["0.5.0", "3.0.0-preview.ursa.0.5.2", "0.1.0", "3.0.0-preview.ursa.0.1.0", "", "dev"];
+    let newest = Some(Release::V0_5);
+    assert_eq!(versions.map(Release::of_version), [newest, newest, None, None, None, None]);
+    assert_eq!(Release::of_control_plane("2.14.3"), None);
+}
+
+/// Returns policies that together use each protecting field.
+fn protecting_policies() -> Vec<(Kind, Value)> {
+    let caller = json!({"type": "Exact", "value": "spiffe://default/web"});
+    let entries = json!([
+        {"spiffeID": caller, "method": "GET", "path": {"type": "Exact", "value": "/metrics"}},
+        {"spiffeID": caller, "grpc": {"service": "shop.Cart"}},
+    ]);
+    let auth = json!({"protocol": "HTTP", "backendRef": {"kind": "MeshService", "name": "auth", "port": 80}});
+    let lists = json!({"allow": entries, "allowWithShadowDeny": entries, "deny": entries});
+    let rule = json!({"matches": [], "default": {"filters": [{"type": "ExternalAuth", "externalAuth": auth}]}});
+    let provider = json!({"name": "a", "issuer": "https://a.example", "jwks": {}, "claims": {"role": ["admin"]}});
+    vec![
+        (Kind::MeshTrafficPermission, json!({"rules": [{"default": lists}]})),
+        (Kind::MeshTrafficPermission, json!({"rules": [{"default": {"externalAuth": auth}}]})),
+        (
+            Kind::MeshHTTPRoute,
+            json!({"to": [{"targetRef": {"kind": "Mesh"}, "rules": [rule]}]}),
+        ),
+        (Kind::MeshJWT, json!({"rules": [{"default": {"providers": [provider]}}]})),
+    ]
+}
+
+#[test]
+fn no_zone_gets_a_protecting_field_that_it_would_ignore() {
+    let (policies, labels) = (protecting_policies(), Labels::new());
+    let fields = |release| unknown_to(release).filter(|one| matches!(one.part, Part::Field(..)));
+    for field in fields(Release::V0_1).filter(|one| one.kind.descriptor().flags.requested_by_zone()) {
+        let is_tested = |(kind, spec): &(Kind, Value)| *kind == field.kind && field.is_used(&labels, spec);
+        assert!(
+            policies.iter().any(is_tested),
+            "{field} needs a stricter form, and a policy in this test"
+        );
+    }
+    for release in Release::all() {
+        for (kind, spec) in &policies {
+            let ignored = |spec: &Value| fields(release).any(|one| one.kind == *kind && one.is_used(&labels, spec));
+            match fallback(release, *kind, spec) {
+                Fallback::Unchanged => assert!(!ignored(spec), "{release} gets {spec}"),
+                Fallback::Stricter(stricter) => assert!(ignored(spec) && !ignored(&stricter), "{release} gets {stricter}"),
+                Fallback::Withheld => panic!("{release} must not lose {spec}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_provider_whose_claims_a_zone_cannot_check_accepts_no_token() {
+    let (kind, spec) = protecting_policies().pop().unwrap();
+    let Fallback::Stricter(stricter) = fallback(Release::V0_2, kind, &spec) else {
+        panic!("0.2 gets the claims");
+    };
+    let provider = &stricter["rules"][0]["default"]["providers"][0];
+    assert_eq!(provider["audiences"], json!([request_rules::NO_AUDIENCE]));
+    assert_eq!(fallback(Release::V0_3, kind, &spec), Fallback::Unchanged);
+}
+
+#[test]
+fn a_label_protects_unless_it_is_absent_or_open() {
+    let guards = unknown_to(Release::V0_4).next().unwrap();
+    let is_used = |value: Option<&str>| {
+        let labels = value.map(|value| ("ursa.io/guards".to_owned(), value.to_owned()));
+        guards.is_used(&labels.into_iter().collect(), &json!({}))
+    };
+    assert_eq!(
+        [None, Some("open"), Some("closed"), Some("?")].map(is_used),
+        [false, false, true, true]
+    );
+    assert_eq!(guards.to_string(), "the label ursa.io/guards of a Mesh");
+}

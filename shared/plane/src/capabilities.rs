@@ -1,0 +1,129 @@
+//! Applies the table of `ursa_model::capabilities` to a running control plane: which writes its nodes and zones can take, and which feature
+//! level its data needs.
+
+use ursa_model::{
+    Kind, Labels, Resource,
+    capabilities::{Capability, Part, Release, unknown_to},
+    kind::{mesh::complete_labels, zone_insight::ZoneInsight},
+};
+use ursa_state::{Catalog, Op, Put, Role, View};
+use ursa_store::Store;
+
+/// Returns what a control plane of this role would misread, if its program knows only this feature level.
+fn above(level: u32, role: Role) -> impl Iterator<Item = &'static Capability> {
+    unknown_to(Release::of_level(level)).filter(move |capability| role == Role::Zone || !capability.is_only_for_zones())
+}
+
+fn is_used(capability: &Capability, resource: &Resource) -> bool {
+    capability.is_used(&resource.labels, &resource.spec.value())
+}
+
+/// Returns the function that finds the feature level which the stored resources of a control plane need.
+pub(crate) fn needed_level(role: Role) -> fn(&View) -> u32 {
+    fn of(view: &View, role: Role) -> u32 {
+        let used = above(1, role).filter(|capability| view.list(capability.kind).any(|stored| is_used(capability, stored)));
+        used.map(|capability| capability.since.level()).max().unwrap_or(1)
+    }
+    match role {
+        Role::Global => |view| of(view, Role::Global),
+        Role::Zone => |view| of(view, Role::Zone),
+    }
+}
+
+/// Returns the writes in `ops` that use the capability.
+fn writes<'a>(ops: &'a [Op], capability: &'a Capability) -> impl Iterator<Item = &'a Put> {
+    ops.iter().filter_map(|op| match op {
+        Op::Put(put) if put.key.kind() == capability.kind && capability.is_used(&put.labels, &put.spec) => Some(put),
+        _ => None,
+    })
+}
+
+/// Returns the writes in `ops` that add the capability to a resource.
+fn additions<'a>(ops: &'a [Op], capability: &'a Capability, view: &'a View) -> impl Iterator<Item = &'a Put> {
+    writes(ops, capability).filter(|put| !view.get(&put.key).is_some_and(|stored| is_used(capability, stored)))
+}
+
+/// Returns what `ops` use that the store's feature level lacks.
+pub(crate) fn new_to(store: &Store, role: Role, ops: &[Op]) -> Vec<&'static Capability> {
+    let view = store.view();
+    above(store.feature_level(), role)
+        .filter(|capability| additions(ops, capability, &view).next().is_some())
+        .collect()
+}
+
+/// Returns the reason if one of these nodes cannot take a capability. Each node comes with the highest feature level that it has announced.
+pub(crate) fn refused_by_node(nodes: &[(u64, Option<u32>)], capability: &Capability) -> Option<String> {
+    let since = capability.since;
+    let (node, level) = nodes.iter().find(|(_, level)| level.is_none_or(|level| level < since.level()))?;
+    let harm = if capability.part == Part::Kind {
+        "cannot store"
+    } else {
+        "would ignore"
+    };
+    Some(match level {
+        Some(_) => format!("node {node} is older than {since}, and {harm} {capability}: upgrade that node first"),
+        None => {
+            format!("node {node} has not told its version, and one before {since} {harm} {capability}: start or remove that node first")
+        }
+    })
+}
+
+/// Returns the reason if a zone would ignore a protecting label that `ops` add. A zone gets a stricter form of a protecting field, but a
+/// label has none. The labels that every new Mesh gets are accepted, and `ursactl check` names the zones that ignore them.
+pub(crate) fn refused_by_zone(catalog: &Catalog, ops: &[Op]) -> Option<String> {
+    let view = &catalog.durable;
+    let mut labels = unknown_to(Release::V0_1).filter(|capability| capability.is_only_for_zones());
+    labels.find_map(|capability| {
+        let is_default = |put: &Put| {
+            let mut defaults = Labels::new();
+            complete_labels(&mut defaults, None);
+            view.get(&put.key).is_none() && capability.is_used(&defaults, &put.spec)
+        };
+        additions(ops, capability, view).find(|put| !is_default(put))?;
+        let insights = catalog.list(Kind::ZoneInsight);
+        let is_older = |insight: &Resource| {
+            insight
+                .spec::<ZoneInsight>()
+                .ok()?
+                .release()
+                .filter(|release| *release < capability.since)
+        };
+        let (zone, since) = (
+            insights.iter().find(|insight| is_older(insight).is_some())?.name(),
+            capability.since,
+        );
+        Some(format!(
+            "zone {zone} is older than {since}, and would ignore {capability}: upgrade that zone first, or delete it if it is gone"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_waits_for_the_node_that_is_older_or_silent() {
+        let guards = above(1, Role::Zone).next().unwrap();
+        assert_eq!(refused_by_node(&[(2, Some(2)), (3, Some(2))], guards), None);
+        assert_eq!(
+            refused_by_node(&[(2, Some(2)), (3, Some(1))], guards).unwrap(),
+            "node 3 is older than 0.5, and would ignore the label ursa.io/guards of a Mesh: upgrade that node first"
+        );
+        assert!(
+            refused_by_node(&[(2, None)], guards)
+                .unwrap()
+                .starts_with("node 2 has not told its version")
+        );
+        let kind = Capability {
+            part: Part::Kind,
+            ..*guards
+        };
+        assert!(
+            refused_by_node(&[(2, Some(1))], &kind)
+                .unwrap()
+                .contains("cannot store the type Mesh")
+        );
+        assert_eq!(above(1, Role::Global).count() + above(2, Role::Zone).count(), 0);
+    }
+}

@@ -1,0 +1,254 @@
+//! Ends tokens before they expire: one by its id, or all of a kind by a new signing key.
+//!
+//! Invariant: a change that ends the stored token of the first administrator replaces that token in the same revision.
+
+use std::{fmt, time::Duration};
+
+use time::OffsetDateTime;
+use ursa_api::tokens::{KeyRotation, Revocation, RotationStep, TokenChange, TokenInfo, TokenKind};
+use ursa_backend::{bootstrap, defaults, keys};
+use ursa_diagnosis::{check::tokens::describe, listed};
+use ursa_model::{Kind, Origin, ResourceKey};
+use ursa_pki::token::{self, SigningKey, UserClaims, stored::Purpose};
+use ursa_state::{Applied, Catalog, Op};
+
+use super::records::{self, family};
+use crate::access::auth::bearer;
+use crate::base::{Answer, Error, ok};
+use crate::routing::{Call, Input, Route};
+use crate::writing::{Write, WriteId, commit_with};
+use crate::{reading::wait, routes};
+
+const INVALID: &str = "Invalid request";
+/// Maximum size of a revocation list in bytes, so that it fits into a Secret. It holds about 19,000 ids.
+const MAX_LIST: usize = 700 * 1024;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { [tag: "Access", query: [WAIT]]
+        /// Revoke a token, and disconnect the zone or the proxies that use it
+        POST "/tokens/revoke" => revoke, Admin("the revocation of tokens"), example: r#"{"id": "0e7a1c52-9d3b-4f0e-8a11-3c5d7e9f1b24", "kind": "user"}"#;
+        /// Add a key that signs tokens, or remove the old keys
+        POST "/tokens/rotate-key" => rotate, Admin("the signing keys of tokens"), example: r#"{"kind": "dataplane", "mesh": "default"}"#;
+    }
+}
+
+fn failed(why: impl fmt::Display) -> Error {
+    tracing::error!(%why, "cannot change the keys or revocations of tokens");
+    Error::internal("Could not change the tokens")
+}
+
+/// Checks that this control plane may change this kind of token, and that only a proxy's token has a mesh.
+fn check_scope(call: &Call, kind: TokenKind, mesh: &str) -> Result<(), Error> {
+    let exists = ResourceKey::mesh_itself(mesh).is_ok_and(|key| call.catalog.get(&key).is_some());
+    match kind {
+        _ if call.api().read_only => Err(Error::read_only("this control plane takes no writes by its API")),
+        TokenKind::Dataplane if !exists => Err(Error::invalid_field(INVALID, "mesh", format!("there is no mesh {mesh:?}"))),
+        TokenKind::User | TokenKind::Zone if !mesh.is_empty() => {
+            Err(Error::invalid_field(INVALID, "mesh", "is only for the kind dataplane"))
+        }
+        TokenKind::Zone if call.api().site.is_federated() => Err(Error::conflict("the global control plane checks zone tokens: ask there")),
+        _ => Ok(()),
+    }
+}
+
+fn secret_key(mesh: &str, name: &str) -> Result<ResourceKey, Error> {
+    ResourceKey::new(if mesh.is_empty() { Kind::GlobalSecret } else { Kind::Secret }, mesh, name).map_err(Error::bad_request)
+}
+
+fn administrator(call: &Call) -> Option<TokenInfo> {
+    describe(&bootstrap::admin_token_in(&call.catalog.durable)?)
+}
+
+async fn newest_user_key(call: &Call) -> Result<(String, SigningKey), Error> {
+    let secrets = keys::of_family(&call.catalog, &family(TokenKind::User, ""), "");
+    let read = tokio::task::spawn_blocking(move || family(TokenKind::User, "").signing_key(keys::named(&secrets)));
+    read.await
+        .map_err(failed)?
+        .map_err(|why| Error::broken_signing_key(why.to_string()))
+}
+
+/// Returns the operation that replaces the administrator's token, and says so in `change`.
+async fn new_administrator(call: &Call, (key_id, key): (String, SigningKey), change: &mut TokenChange) -> Result<Op, Error> {
+    change.done += " A new administrator's token is in the file admin-user-token, in the data folder of each node.";
+    bootstrap::admin_token(&call.api().site, &call.catalog, key_id, key)
+        .await
+        .map_err(failed)
+}
+
+async fn commit(call: &Call, id: WriteId, subject: String, ops: Vec<Op>, change: TokenChange) -> Answer<TokenChange> {
+    let write = Write::new(subject, ops, change.warnings.clone(), id, wait::asked(call)?);
+    let answer = |applied: &Applied, _: Option<&Catalog>, warnings| match &applied.rejected {
+        None => ok(&TokenChange {
+            warnings,
+            ..change.clone()
+        }),
+        Some((_, why)) => Err(Error::conflict(format_args!("nothing was changed; try again: {why}"))),
+    };
+    commit_with(call, write, answer).await
+}
+
+/// Returns the token that a revocation means.
+async fn find(call: &Call, Revocation { id, kind, mesh, .. }: Revocation) -> Result<TokenInfo, Error> {
+    if id.is_empty() || id.len() > 256 || !id.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
+        return Err(Error::invalid_field(
+            INVALID,
+            "id",
+            "must be the id of one token, as `ursactl token list` shows it",
+        ));
+    }
+    if let Some(kind) = kind {
+        return Ok(TokenInfo {
+            id,
+            kind,
+            mesh,
+            ..TokenInfo::default()
+        });
+    }
+    let listed = records::list(call).await.items.into_iter().find(|token| token.id == id);
+    listed.ok_or_else(|| Error::invalid_field(INVALID, "kind", "must be given, because no listed token has this id"))
+}
+
+async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
+    let (request, write) = body.write_request(&call, None, " with the field id").await?;
+    let force = request.force;
+    let token = find(&call, request).await?;
+    let (TokenInfo { id, kind, mesh, .. }, site) = (&token, &call.api().site);
+    check_scope(&call, *kind, mesh)?;
+    if *kind == TokenKind::User && call.caller.jti.as_ref() == Some(id) && !force {
+        return Err(Error::conflict(
+            "this is the token of your own request, so you would lock yourself out: use another token, or force it",
+        ));
+    }
+    let mut change = TokenChange {
+        done: match token.holder.is_empty() {
+            true => format!("The {kind} token {id} is revoked."),
+            false => format!("The token {id} of {} is revoked.", token.title()),
+        },
+        ..TokenChange::default()
+    };
+    let mut name = family(*kind, mesh).revocations().to_owned();
+    if *kind == TokenKind::Dataplane && site.is_federated() {
+        name.insert_str(0, keys::KEPT_PREFIX);
+        change
+            .warnings
+            .push("other zones still accept the token: revoke it at the global control plane too".to_owned());
+    }
+    let key = secret_key(mesh, &name)?;
+    let stored = call.catalog.get(&key).map(|list| keys::content(list)).unwrap_or_default();
+    let stored = String::from_utf8_lossy(&stored);
+    let others = stored.split(',').map(str::trim).filter(|other| !other.is_empty() && other != id);
+    let mut ids: Vec<&str> = others.chain([id.as_str()]).collect();
+    ids.sort_unstable();
+    let list = ids.join(",");
+    if list.len() > MAX_LIST {
+        return Err(Error::conflict(format_args!(
+            "{key} is full: end the old tokens with `ursactl token rotate-key`, and then delete it"
+        )));
+    }
+    let mut ops = vec![defaults::set_secret(site, &call.catalog, key, list.as_bytes()).map_err(failed)?];
+    if *kind == TokenKind::User && administrator(&call).is_some_and(|stored| stored.id == *id) {
+        ops.push(new_administrator(&call, newest_user_key(&call).await?, &mut change).await?);
+    }
+    commit(&call, write, format!("revocation of the {kind} token {id}"), ops, change).await
+}
+
+/// Refuses to remove the old keys while zones or proxies may use their tokens.
+async fn require_unused(call: &Call, request: &KeyRotation, newest: &str) -> Result<(), Error> {
+    if request.force || request.kind == TokenKind::User {
+        return Ok(());
+    }
+    let list = records::list(call).await;
+    let old = list
+        .items
+        .iter()
+        .filter(|token| (token.kind, &token.mesh) == (request.kind, &request.mesh) && token.key_id != newest);
+    let users: Vec<&String> = old.flat_map(|token| &token.used_by.names).collect();
+    let why = match (users.is_empty(), list.missing.is_empty()) {
+        (false, _) => format!("{} still use tokens of an old key: give them new tokens", listed(users)),
+        (_, false) => format!(
+            "the tokens in {} are not known: connect these zones",
+            listed(list.missing.iter().map(|missing| &missing.zone))
+        ),
+        _ => return Ok(()),
+    };
+    Err(Error::conflict(format_args!("{why}, or force it")))
+}
+
+/// Issues a copy of the caller's token with the same expiry, unless `key_id` has signed it or it comes from OpenID Connect.
+fn new_callers_token(call: &Call, (key_id, key): &(String, SigningKey)) -> Result<Option<String>, Error> {
+    let (now, known) = (
+        OffsetDateTime::now_utc(),
+        keys::known(&call.catalog, &family(TokenKind::User, ""), ""),
+    );
+    let valid = bearer(&call.headers).and_then(|token| token::validate::<UserClaims>(token, &known.keys, &known.revoked, now).ok());
+    let Some(valid) = valid.filter(|valid| valid.key_id != *key_id) else {
+        return Ok(None);
+    };
+    let life = (valid.expires_at - now).unsigned_abs().max(Duration::from_secs(60));
+    Ok(Some(token::issue(key, key_id, &valid.claims, life, now).map_err(failed)?.token))
+}
+
+async fn rotate(call: Call, body: Input<KeyRotation>) -> Answer<TokenChange> {
+    let (request, write) = body.write_request(&call, None, " with the field kind").await?;
+    let (KeyRotation { kind, mesh, step, .. }, site) = (&request, &call.api().site);
+    check_scope(&call, *kind, mesh)?;
+    if *kind == TokenKind::Dataplane && site.is_federated() {
+        return Err(Error::conflict(
+            "the global control plane has the keys of dataplane tokens: ask there",
+        ));
+    }
+    let family = family(*kind, mesh);
+    let secrets = keys::of_family(&call.catalog, &family, mesh);
+    let numbered = secrets
+        .iter()
+        .filter(|secret| site.is_global() || secret.origin() != Some(Origin::Global));
+    let numbered = numbered.filter_map(|secret| match family.purpose(secret.name())? {
+        Purpose::Key { serial, .. } => Some((serial, secret.key.clone())),
+        _ => None,
+    });
+    let mut old: Vec<(u64, ResourceKey)> = numbered.collect();
+    old.sort();
+    let (mut ops, mut change, mut signer) = (Vec::new(), TokenChange::default(), None);
+    let newest = if *step == RotationStep::Finish {
+        let (newest, _) = old
+            .pop()
+            .filter(|_| !old.is_empty())
+            .ok_or_else(|| Error::conflict("there is no old key, so no rotation is running"))?;
+        require_unused(&call, &request, &newest.to_string()).await?;
+        newest
+    } else {
+        let next = old
+            .last()
+            .map_or(Some(1), |(last, _)| last.checked_add(1))
+            .ok_or_else(|| Error::conflict("no higher key number is left"))?;
+        let key = defaults::signing_keys(1)
+            .await
+            .map_err(failed)?
+            .pop()
+            .ok_or_else(|| failed("no key was made"))?;
+        let secret = secret_key(mesh, &family.key_name(next))?;
+        ops.push(defaults::set_secret(site, &call.catalog, secret, key.private_pem().as_bytes()).map_err(failed)?);
+        signer = Some((next.to_string(), key));
+        next
+    };
+    change.done = format!("Key {newest} signs new {kind} tokens.");
+    if *step == RotationStep::Begin {
+        change.done += " The old tokens are still valid.";
+    } else {
+        change.done += " The old keys are removed, and their tokens are refused.";
+        ops.extend(old.into_iter().map(|(_, key)| Op::delete(key)));
+    }
+    if *kind == TokenKind::User && *step != RotationStep::Begin {
+        let signer = match signer {
+            Some(made) => made,
+            None => newest_user_key(&call).await?,
+        };
+        change.token = new_callers_token(&call, &signer)?;
+        let recorded = change.token.iter().flat_map(|token| records::ops(&call, token));
+        ops.extend(recorded.filter(|op| matches!(op, Op::Put(_))));
+        if administrator(&call).is_some_and(|stored| stored.key_id != signer.0) {
+            ops.push(new_administrator(&call, signer, &mut change).await?);
+        }
+    }
+    commit(&call, write, format!("signing keys {}", family.prefix()), ops, change).await
+}

@@ -1,0 +1,148 @@
+//! Lists and revocations of tokens, and rotations of their keys.
+
+use super::*;
+
+async fn status_with(server: &Server, token: &str) -> StatusCode {
+    let request = Request::get("/tokens").header(header::AUTHORIZATION, format!("Bearer {token}"));
+    server.send(request.body(Body::empty()).unwrap()).await.status
+}
+
+async fn issue(server: &Server, kind: &str, mut body: Value) -> String {
+    body["validFor"] = json!("1h");
+    server.post(&format!("/tokens/{kind}"), body).await.is(200).text()
+}
+
+async fn listed(server: &Server, holder: &str) -> Value {
+    let list = server.admin_get("/tokens").await.is(200).json();
+    list["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|token| token["holder"] == holder)
+        .cloned()
+        .unwrap_or_default()
+}
+
+async fn renewal(server: &Server, token: &str) -> StatusCode {
+    server.post("/tokens/renew", json!({"token": token})).await.status
+}
+
+fn stored_admin(server: &Server) -> String {
+    bootstrap::admin_token_in(&server.memory.now().durable).unwrap()
+}
+
+#[tokio::test]
+async fn a_revoked_token_is_refused_and_the_others_stay_revoked() {
+    let server = Server::global().await;
+    let admin = |name: &str| json!({"name": name, "groups": ["mesh-system:admin"]});
+    let (jane, joe) = (
+        issue(&server, "user", admin("jane")).await,
+        issue(&server, "user", admin("joe")).await,
+    );
+    let proxy = issue(&server, "dataplane", json!({"mesh": "default", "name": "web-1"})).await;
+    assert!(!server.admin_get("/tokens").await.text().contains(jane.rsplit('.').next().unwrap()));
+    assert_eq!(listed(&server, "jane").await["issuedBy"], "mesh-system:admin");
+    assert_eq!(status_with(&server, &jane).await, 200);
+    for holder in ["jane", "joe", "joe", "web-1"] {
+        server
+            .post("/tokens/revoke", json!({"id": listed(&server, holder).await["id"]}))
+            .await
+            .is(200);
+        assert_eq!(listed(&server, holder).await["state"], "revoked");
+    }
+    assert_eq!(
+        [
+            status_with(&server, &jane).await,
+            status_with(&server, &joe).await,
+            renewal(&server, &proxy).await
+        ],
+        [401; 3]
+    );
+    server.post("/tokens/nodes", json!({"token": proxy})).await.is(401);
+    server.get("/tokens").await.is(403);
+    for wrong in [
+        json!({"id": "unknown"}),
+        json!({"id": "a,b", "kind": "user"}),
+        json!({"id": "a", "kind": "dataplane", "mesh": "none"}),
+    ] {
+        server.post("/tokens/revoke", wrong).await.is(400);
+    }
+}
+
+#[tokio::test]
+async fn revoking_the_administrators_token_needs_force_and_stores_another() {
+    let server = Server::global().await;
+    let id = listed(&server, "mesh-system:admin").await["id"].take();
+    server.post("/tokens/revoke", json!({"id": id})).await.is(409);
+    server.post("/tokens/revoke", json!({"id": id, "force": true})).await.is(200);
+    assert_eq!(
+        [
+            status_with(&server, &server.admin).await,
+            status_with(&server, &stored_admin(&server)).await
+        ],
+        [401, 200]
+    );
+}
+
+#[tokio::test]
+async fn a_start_replaces_an_administrators_token_that_was_revoked_by_hand() {
+    let server = Server::global().await;
+    let id = listed(&server, "mesh-system:admin").await["id"].take();
+    let list = ursa_model::kind::secret::Secret::of(id.as_str().unwrap().as_bytes());
+    server.store(Kind::GlobalSecret, "", "user-token-revocations", &[], json!(list));
+    bootstrap::ensure_defaults(&server.memory, &Site::Global, &bootstrap::Options::default())
+        .await
+        .unwrap();
+    assert_eq!(status_with(&server, &stored_admin(&server)).await, 200);
+}
+
+#[tokio::test]
+async fn a_rotation_keeps_old_tokens_until_it_is_finished() {
+    let server = Server::global().await;
+    let step = |step: &str| server.post("/tokens/rotate-key", json!({"kind": "zone", "step": step}));
+    let old = issue(&server, "zone", json!({"zone": "east"})).await;
+    step("finish").await.is(409);
+    step("begin").await.is(200);
+    let new = issue(&server, "zone", json!({"zone": "west"})).await;
+    server.post("/tokens/nodes", json!({"token": old})).await.is(200);
+    step("finish").await.is(200);
+    assert_eq!([renewal(&server, &old).await, renewal(&server, &new).await], [401, 200]);
+    assert_eq!(listed(&server, "east").await["state"], "keyRemoved");
+}
+
+#[tokio::test]
+async fn ending_all_users_tokens_leaves_the_caller_and_the_nodes_a_new_one() {
+    let server = Server::global().await;
+    let thief = server.user_token("thief", &["mesh-system:admin"]);
+    let done = server
+        .post("/tokens/rotate-key", json!({"kind": "user", "step": "revokeOld"}))
+        .await
+        .is(200)
+        .json();
+    for (token, status) in [
+        (&*thief, 401),
+        (&*server.admin, 401),
+        (done["token"].as_str().unwrap(), 200),
+        (&*stored_admin(&server), 200),
+    ] {
+        assert_eq!(status_with(&server, token).await, status);
+    }
+}
+
+#[tokio::test]
+async fn issuing_a_token_deletes_the_records_of_expired_ones() {
+    let server = Server::global().await;
+    let names = ["ursa-token-user-000000000001-a", "ursa-token-user-999999999999-a"];
+    for name in names {
+        server.store(Kind::Config, "", name, &[], json!({"config": "{}"}));
+    }
+    issue(&server, "user", json!({"name": "jane"})).await;
+    let exists = |name| {
+        server
+            .memory
+            .now()
+            .get(&ResourceKey::new(Kind::Config, "", name).unwrap())
+            .is_some()
+    };
+    assert_eq!(names.map(exists), [false, true]);
+}
