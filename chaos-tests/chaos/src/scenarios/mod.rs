@@ -14,6 +14,7 @@ pub mod clocks;
 pub mod cluster;
 pub mod compaction;
 pub mod damaged;
+mod disasters;
 pub mod disks;
 pub mod distance;
 pub mod flapping;
@@ -93,7 +94,7 @@ const fn scenario(name: &'static str, needs: Needs, (rounds, takes): (u32, u32),
 }
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 19] = [
+pub const SCENARIOS: [Scenario; 22] = [
     scenario(
         "leader-kill",
         Needs::Cluster,
@@ -129,6 +130,24 @@ pub const SCENARIOS: [Scenario; 19] = [
         Needs::Cluster,
         (1, 10),
         "every node of the global is lost with its disk, and restored from a backup",
+    ),
+    scenario(
+        "old-backup",
+        Needs::Cluster,
+        (1, 30),
+        "the global is restored from before a CA rotation and policy changes; one zone returns late",
+    ),
+    scenario(
+        "zone-lost",
+        Needs::Any,
+        (1, 170),
+        "a zone loses its data folder, and comes back by enrolling again, and from two backups",
+    ),
+    scenario(
+        "leaked-token",
+        Needs::Any,
+        (1, 25),
+        "the tokens of an administrator, a proxy and a zone are revoked and replaced",
     ),
     scenario(
         "partition",
@@ -284,6 +303,7 @@ pub async fn run(scenario: &Scenario, settings: &Settings, options: &Options) ->
             ("zone-nodes", _) => zone_nodes(demo, rounds).await,
             ("rolling-restart", _) => rolling_restart(demo, rounds, settings.slack).await,
             ("restore", _) => restore(demo, rounds).await,
+            ("old-backup" | "zone-lost" | "leaked-token", _) => Box::pin(disasters::run(demo, name, rounds)).await,
             (_, Some(links)) => staged(demo, links, name, settings).await,
             _ => anyhow::bail!("there is no scenario {name}"),
         }?;
