@@ -473,10 +473,10 @@ mod tests {
     }
 
     #[test]
-    fn all_of_them_take_about_twenty_minutes() {
+    fn all_of_them_take_about_25_minutes() {
         let all: Duration = SCENARIOS.iter().map(|s| s.takes(s.rounds)).sum();
         let minutes = all.as_secs() / 60;
-        assert!((18..=24).contains(&minutes), "{all:?}");
+        assert!((22..=28).contains(&minutes), "{all:?}");
         let leader_kill = &SCENARIOS[0];
         assert!(leader_kill.takes(20) > leader_kill.takes(5) * 3 && leader_kill.takes(0) < leader_kill.takes(1));
     }

@@ -10,8 +10,9 @@ Check the rest of docs/operate/production-checklist.md by hand:
   - The global control plane keeps a majority without any one site, and zones reach all of its nodes.
   - Each zone in Kubernetes has at least two Pods of its control plane.
   - People have their own tokens, and only your monitoring reaches ports 5680 and 5676.
-  - Backups and keys are copied to other places, and you have tested a restore.
+  - Backups run on a schedule. They and their keys are copied to other places, and you have tested a restore.
   - Prometheus has loaded the alerts, and you keep the logs.
+  - The other items of that page hold, such as those about memory, disks and retries.
 ";
 
 /// Returns the control plane's findings about the production checklist.

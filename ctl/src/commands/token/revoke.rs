@@ -25,7 +25,7 @@ pub struct Revoke {
     /// The token's kind, if the list does not show the token
     #[arg(long, value_enum, ignore_case = true)]
     kind: Option<Kind>,
-    /// Revoke even your own token
+    /// Revoke even your own token, or an id that is no UUID
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -133,7 +133,17 @@ impl Respondent for ZoneAnswers {
             }
             Question::Tokens => {
                 let state = (self.state)();
-                Box::pin(async move { answer(zone, serde_json::to_vec(&state.await.tokens_in_use)) })
+                Box::pin(async move {
+                    let mut tokens = state.await.tokens_in_use;
+                    // Proxies of different zones often have the same name.
+                    let of_proxies = tokens
+                        .iter_mut()
+                        .filter(|token| token.kind == ursa_api::tokens::TokenKind::Dataplane);
+                    for name in of_proxies.flat_map(|token| &mut token.used_by.names) {
+                        *name = format!("{name} in {zone}");
+                    }
+                    answer(zone, serde_json::to_vec(&tokens))
+                })
             }
             Question::Held { action, .. } => {
                 let held = self.pending.held(&zone, action);

@@ -14,12 +14,11 @@ use ursa_questions::question::Question;
 use ursa_state::{Catalog, Changeset, Op, RequestId, View};
 use uuid::Uuid;
 
-use crate::base::{Answer, Error, ok};
+use crate::base::{Answer, Error, ok, token_record::PREFIX};
 use crate::routes;
 use crate::routing::{Call, Route};
 use crate::writing::propose_error;
 
-const PREFIX: &str = "ursa-token-";
 /// Maximum number of records for each kind of token. A further token replaces the record that expires first.
 const MAX_RECORDS: usize = 10_000;
 /// Maximum number of records that the issuing of one token deletes.

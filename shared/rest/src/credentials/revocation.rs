@@ -11,6 +11,7 @@ use ursa_diagnosis::{check::tokens::describe, listed};
 use ursa_model::{Kind, Origin, ResourceKey};
 use ursa_pki::token::{self, SigningKey, UserClaims, stored::Purpose};
 use ursa_state::{Applied, Catalog, Op};
+use uuid::Uuid;
 
 use super::records::{self, family};
 use crate::access::auth::bearer;
@@ -88,7 +89,7 @@ async fn commit(call: &Call, id: WriteId, subject: String, ops: Vec<Op>, change:
 }
 
 /// Returns the token that a revocation means.
-async fn find(call: &Call, Revocation { id, kind, mesh, .. }: Revocation) -> Result<TokenInfo, Error> {
+async fn find(call: &Call, Revocation { id, kind, mesh, force }: Revocation) -> Result<TokenInfo, Error> {
     if id.is_empty() || id.len() > 256 || !id.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
         return Err(Error::invalid_field(
             INVALID,
@@ -96,16 +97,27 @@ async fn find(call: &Call, Revocation { id, kind, mesh, .. }: Revocation) -> Res
             "must be the id of one token, as `ursactl token list` shows it",
         ));
     }
-    if let Some(kind) = kind {
-        return Ok(TokenInfo {
+    let all = records::list(call).await.items;
+    let refuse = |field, why: String| Err(Error::invalid_field(INVALID, field, why));
+    let meant = all.iter().filter(|token| token.holder == id || token.id.starts_with(&id));
+    let meant = listed(meant.map(|token| format!("{} ({})", token.id, token.title())));
+    match (all.iter().find(|token| token.id == id), kind) {
+        (Some(token), Some(kind)) if kind != token.kind => refuse("kind", format!("is wrong: this is the token of {}", token.title())),
+        (Some(token), _) => Ok(token.clone()),
+        (None, _) if !meant.is_empty() && !force => refuse("id", format!("must be a whole id, such as {meant}")),
+        // Ursa and Kuma give each token a UUID. Other programs may sign tokens with any id.
+        (None, _) if Uuid::try_parse(&id).is_err() && !force => refuse(
+            "id",
+            "is no UUID: see `ursactl token list`, or give the token with --file. If a token has this id, add --force".to_owned(),
+        ),
+        (None, Some(kind)) => Ok(TokenInfo {
             id,
             kind,
             mesh,
             ..TokenInfo::default()
-        });
+        }),
+        (None, None) => refuse("kind", "must be given, because no listed token has this id".to_owned()),
     }
-    let listed = records::list(call).await.items.into_iter().find(|token| token.id == id);
-    listed.ok_or_else(|| Error::invalid_field(INVALID, "kind", "must be given, because no listed token has this id"))
 }
 
 async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
@@ -116,16 +128,21 @@ async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
     check_scope(&call, *kind, mesh)?;
     if *kind == TokenKind::User && call.caller.jti.as_ref() == Some(id) && !force {
         return Err(Error::conflict(
-            "this is the token of your own request, so you would lock yourself out: use another token, or force it",
+            "this is the token of your own request, so you would lock yourself out: use another token, or add --force",
         ));
     }
+    let is_unknown = token.expires_at == 0;
     let mut change = TokenChange {
-        done: match token.holder.is_empty() {
-            true => format!("The {kind} token {id} is revoked."),
+        done: match is_unknown {
+            true => format!("The id {id} is revoked among this control plane's {kind} tokens."),
             false => format!("The token {id} of {} is revoked.", token.title()),
         },
         ..TokenChange::default()
     };
+    if is_unknown {
+        let advice = "no listed token has this id. If a zone or another control plane has issued the token, it stays valid there";
+        change.warnings.push(advice.to_owned());
+    }
     let mut name = family(*kind, mesh).revocations().to_owned();
     if *kind == TokenKind::Dataplane && site.is_federated() {
         name.insert_str(0, keys::KEPT_PREFIX);
@@ -171,7 +188,7 @@ async fn require_unused(call: &Call, request: &KeyRotation, newest: &str) -> Res
         ),
         _ => return Ok(()),
     };
-    Err(Error::conflict(format_args!("{why}, or force it")))
+    Err(Error::conflict(format_args!("{why}, or add --force")))
 }
 
 /// Issues a copy of the caller's token with the same expiry, unless `key_id` has signed it or it comes from OpenID Connect.

@@ -8,9 +8,12 @@ use ursa_model::ResourceKey;
 use ursa_state::{Change, KeyFilter, LogEntry, Operation};
 
 use super::past::{self, Selection};
-use crate::base::{Answer, Envelope, Error, ok, parameters};
+use crate::base::{Answer, Envelope, Error, ok, parameters, token_record::is_token_record};
 use crate::routes;
 use crate::routing::{Call, Route};
+
+/// Minimum number of revisions that are read at once, because many in a row may only record tokens.
+const MIN_READ: usize = 64;
 
 pub(super) fn routes() -> Vec<Route> {
     let from = parameters::text("from", "After this revision or time");
@@ -76,12 +79,20 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
         let from = from.map_or(Ok(past.oldest()), |from| from.resolve(view, "from"))?;
         let to = to.map_or(Ok(view.revision()), |to| to.resolve(view, "to"))?;
         in_order(from, to)?;
-        let has = |key: &ResourceKey| wanted.has(key);
+        let has = |key: &ResourceKey| wanted.has(key) || (wanted.is_everything() && is_token_record(key));
         let one = wanted.key();
         let all = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);
         past.diff(to, to, all).map_err(|error| past::failed("to", error))?;
-        let found = past.log(from, to, all, !wanted.is_everything(), size + 1);
-        Ok((from, to, found.map_err(|error| past::failed("from", error))?))
+        let (mut found, mut newest) = (Vec::new(), Some(to));
+        while let Some(to) = newest.filter(|to| *to >= from && found.len() <= size) {
+            let most = (size + 1).max(MIN_READ);
+            let read = past
+                .log(from, to, all, !wanted.is_everything(), most)
+                .map_err(|error| past::failed("from", error))?;
+            newest = read.get(most - 1).and_then(|last| last.revision.checked_sub(1));
+            found.extend(read.into_iter().filter_map(without_token_records));
+        }
+        Ok((from, to, found))
     })
     .await?;
     let more = found.len() > size;
@@ -93,6 +104,13 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
         next: last.map(|last| call.link_with(&[("to", &last.saturating_sub(1).to_string())])),
     };
     ok(&range(&call, from, to, rest))
+}
+
+/// Removes the records of issued tokens from a revision. Returns `None` if it has changed nothing else.
+fn without_token_records(mut entry: LogEntry) -> Option<LogEntry> {
+    let had_changes = !entry.changes.is_empty();
+    entry.changes.retain(|(key, _)| !is_token_record(key));
+    (!had_changes || !entry.changes.is_empty()).then_some(entry)
 }
 
 fn shown(entry: &LogEntry, is_admin: bool) -> Entry {

@@ -63,7 +63,10 @@ async fn a_revoked_token_is_refused_and_the_others_stay_revoked() {
     for wrong in [
         json!({"id": "unknown"}),
         json!({"id": "a,b", "kind": "user"}),
-        json!({"id": "a", "kind": "dataplane", "mesh": "none"}),
+        json!({"id": "a", "kind": "dataplane", "mesh": "none", "force": true}),
+        json!({"id": "/tmp/a.token", "kind": "user"}),
+        json!({"id": "mesh-system:admin", "kind": "user"}),
+        json!({"id": listed(&server, "mesh-system:admin").await["id"], "kind": "zone"}),
     ] {
         server.post("/tokens/revoke", wrong).await.is(400);
     }
@@ -145,4 +148,16 @@ async fn issuing_a_token_deletes_the_records_of_expired_ones() {
             .is_some()
     };
     assert_eq!(names.map(exists), [false, true]);
+}
+
+#[tokio::test]
+async fn issued_tokens_do_not_push_changes_out_of_the_history() {
+    let server = Server::global().await;
+    let newest = async || server.admin_get("/_history?size=1").await.is(200).json()["items"].take();
+    let before = newest().await;
+    assert!(before[0]["changes"][0].is_object(), "{before}");
+    for _ in 0..70 {
+        issue(&server, "dataplane", json!({"mesh": "default", "name": "web-1"})).await;
+    }
+    assert_eq!(newest().await, before);
 }

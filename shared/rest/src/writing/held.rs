@@ -112,7 +112,7 @@ async fn require_owners(call: &Call, kind: Option<Kind>) -> Result<(), Error> {
     match absent.is_empty() {
         true => Ok(()),
         false => Err(Error::conflict(format_args!(
-            "calls to {} would fail, because these zones have not reconnected since the restore: wait for them, or force it if they are gone",
+            "calls to {} would fail, because these zones have not reconnected since the restore: wait for them, or add --force if they are gone",
             ursa_diagnosis::listed(absent)
         ))),
     }

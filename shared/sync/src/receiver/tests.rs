@@ -2,6 +2,7 @@ use super::*;
 use crate::testing::{Memory, each, key, labels_of};
 use serde_json::{Value, json};
 use ursa_model::labels::{DISPLAY_NAME, ORIGIN, Site as WriteSite, ZONE};
+use ursa_model::wire;
 use ursa_proto::discovery::Resource;
 use ursa_state::{GlobalRevision, HistoryId, Op, Role};
 

@@ -15,14 +15,14 @@ const ALLOWED: [Allowed; 1] = [Allowed {
     reason: "the scenario has revoked the token",
 }];
 
-/// Returns the id of the valid token of this holder.
+/// Returns the id of the valid token that has this holder, or that this proxy uses.
 async fn id_of(demo: &Demo, holder: &str) -> anyhow::Result<String> {
     let list: Value = serde_json::from_str(&ursactl(demo, "token list -o json").await?.ok()?)?;
     let token = list["items"]
         .as_array()
         .into_iter()
         .flatten()
-        .find(|token| token["holder"] == holder);
+        .find(|token| token["holder"] == holder || token["usedBy"]["names"][0] == holder);
     Ok(token
         .and_then(|token| token["id"].as_str())
         .with_context(|| format!("no token of {holder} in {list}"))?
@@ -91,7 +91,7 @@ async fn proxy(demo: &mut Demo) -> anyhow::Result<()> {
         "an old key stays while proxies use its tokens",
         "still use tokens of an old key",
     );
-    let id = id_of(demo, &proxy.dataplane).await?;
+    let id = id_of(demo, &format!("{} in west", proxy.dataplane)).await?;
     ursactl(demo, &format!("token revoke {id}")).await?.ok()?;
     west_has(demo, "the revoked proxy is disconnected", "xds_connected_proxies", all - 1).await?;
     let issue = format!(

@@ -10,11 +10,18 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use super::{Background, NEW_CONNECTIONS, back_up, command, marker, roots, until, ursactl};
 
 const TIMEOUTS: &str = "/meshes/default/meshtimeouts";
-const ALLOWED: [Allowed; 1] = [Allowed {
-    process: "zone-west",
-    text: "proxy refused",
-    reason: "a proxy came before the zone had its mesh again",
-}];
+const ALLOWED: [Allowed; 2] = [
+    Allowed {
+        process: "zone-west",
+        text: "proxy refused",
+        reason: "a proxy came before the zone had its mesh again",
+    },
+    Allowed {
+        process: "zone-west",
+        text: "has no dataplane token signing key",
+        reason: "a sidecar came before the zone had its keys again",
+    },
+];
 
 /// Destroys the zone's data, restores `backup` if there is one, and waits until the zone has recovered.
 async fn lose(demo: &mut Demo, background: &Background, backup: Option<&str>) -> anyhow::Result<()> {
