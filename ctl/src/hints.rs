@@ -43,7 +43,7 @@ const HINTS: [(&[&str], &str); 13] = [
     ),
     (&["cluster-info"], "`ursactl cluster status` shows the nodes of the control plane"),
     (
-        &["install", "uninstall", "upgrade"],
+        &["install", "uninstall"],
         "on a virtual machine `ursactl vm install`; in a Kubernetes cluster use Helm",
     ),
     (&["export"], "`ursactl get TYPE -o yaml` writes what `apply` takes"),

@@ -1,4 +1,5 @@
-//! Checks that `docs/reference/ursactl.md` ends with the program's help. With `UPDATE_DOCS=1`, the test rewrites that part.
+//! Checks that `docs/reference/ursactl.md` ends with the program's help. With `UPDATE_DOCS=1`, the test rewrites that part. The same holds for
+//! the upgrade notes.
 use std::path::Path;
 
 const BEGIN: &str = "<!-- From here on written by ctl/tests/documentation.rs -->\n";
@@ -16,5 +17,22 @@ fn the_page_has_the_help_of_the_program() {
     assert!(
         reference == wanted,
         "docs/reference/ursactl.md is not what the program says: UPDATE_DOCS=1 cargo test -p ursactl --test documentation"
+    );
+}
+
+#[test]
+fn the_manual_has_the_upgrade_notes_of_the_program() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let notes = std::fs::read_to_string(folder.join("src/commands/upgrade/notes.txt")).unwrap();
+    let without_condition = |part: &str| part.split_once(" -->").map_or(part, |(_, rest)| rest).to_owned();
+    let wanted = notes.split(" <!-- if ").map(without_condition).collect::<String>()
+        + "\n<!-- Written from ctl/src/commands/upgrade/notes.txt: edit that file, and run the tests of ursactl with UPDATE_DOCS=1. -->\n";
+    let path = folder.join("../docs/operate/upgrade-notes.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return std::fs::write(&path, wanted).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(&path).unwrap() == wanted,
+        "the upgrade notes have changed: UPDATE_DOCS=1 cargo test -p ursactl --test documentation"
     );
 }

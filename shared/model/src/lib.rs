@@ -27,6 +27,7 @@ pub mod proxy_faults;
 pub mod re2;
 pub mod read;
 pub mod relay;
+pub mod release;
 pub mod request_rules;
 pub mod resource;
 pub mod role;

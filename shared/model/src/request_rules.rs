@@ -1,5 +1,6 @@
 //! Fallback policies for zones that cannot authorize individual requests: Kuma, and Ursa versions without path permissions and external authorization. Such a
-//! zone would ignore the unknown fields, and so allow too much. It gets a stricter policy instead. [`crate::capabilities`] decides which zone that is.
+//! zone would ignore the unknown fields, and so allow too much. It gets a stricter policy instead. The table of capabilities
+//! decides which zone that is.
 
 use serde_json::Value;
 

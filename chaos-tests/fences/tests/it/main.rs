@@ -523,7 +523,9 @@ const UNPUBLISHED: [&str; 4] = [
 fn whatever_is_cited_can_be_opened() {
     let root = root();
     let exists = |path: &Path| root.join(path).exists();
-    let texts = Text::all();
+    let mut texts = Text::all();
+    // The links in the upgrade notes start from the page that is written from them, and that page is checked.
+    texts.retain(|text| !text.path.ends_with("upgrade/notes.txt"));
     assert!(texts.len() > 500, "only {} files were found", texts.len());
     assert_eq!(texts.iter().flat_map(|text| text.citing_nothing(exists)).collect::<Vec<_>>(), NONE);
 }

@@ -1,10 +1,10 @@
-//! Reads the notes of each upgrade from the manual's page, so that they stand once.
+//! Reads the notes of each upgrade from `notes.txt`. A test writes the manual's page `docs/operate/upgrade-notes.md` from the same file.
 //!
 //! A note is a paragraph, an item of a list, or a row of a table. A comment in it, `<!-- if CONDITION... -->`, says whom it concerns; all
 //! conditions must hold. A condition is `always`, `kubernetes`, `machines`, or paths of the table of capabilities with commas between them.
 use ursa_model::capabilities::{self, Capability, Release};
 
-const PAGE: &str = include_str!("../../../../docs/operate/upgrade-notes.md");
+const PAGE: &str = include_str!("notes.txt");
 
 /// When a note matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn rows_items_and_paragraphs_are_notes() {
-        let page = "### Before\n\nThese matter:\n\n| if you have | what to do |\n|---|---|\n| a [Pod](x.md#y) <!-- if kubernetes --> | Wait. |\n\n\
+        let page = "### Before\n\nThese matter:\n\n| if you have | what to do |\n|---|---|\n| a [Pod](#y) <!-- if kubernetes --> | Wait. |\n\n\
                     ### After it\n\n1. **Look**, and\n   see. <!-- if always -->\n2. Rest.\n\nThe end.";
         let notes: Vec<_> = parse(page)
             .into_iter()

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Spec, common::validate_len};
-use crate::{capabilities::Release, validate::Violations};
+use crate::{release::Release, validate::Violations};
 
 /// The state of a zone's connection to the global control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
