@@ -156,6 +156,11 @@ def change(plane: Plane) -> None:
     for action in "pause", "resume", "promote", "abort":
         plane.call(f"GET {rollouts}/{{name}}/_progress", name=rollout["name"])
         plane.call(f"POST {rollouts}/{{name}}/_{action}", name=rollout["name"])
+    # The demo has nothing to upgrade, so the start can only be refused.
+    upgrade = "POST /meshes/{mesh}/_upgrade-proxies"
+    status, _, said = plane.send("POST", "/meshes/default/_upgrade-proxies", plane.example(upgrade), True)
+    if status == 409 and b"up to date" in said:
+        succeeded.add(upgrade)
     for action in "drain", "undrain":
         plane.call(f"POST /zones/{{name}}/_{action}", {"now": True, "force": True}, name="west")
     for action in "keep", "restore", "confirm":

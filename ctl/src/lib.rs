@@ -130,7 +130,7 @@ pub enum Command {
     /// Show and manage the nodes of a control plane
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    /// Prepare an upgrade
+    /// Prepare an upgrade of the control planes, and upgrade the proxies
     #[command(subcommand)]
     Upgrade(upgrade::Upgrade),
     /// Install and manage Ursa on this machine: a control plane or sidecars
@@ -199,6 +199,7 @@ impl Command {
             | Self::Auth(auth::Auth::CanI(auth::CanI { place, .. })) => Some(place),
             Self::Token(token) => token.place(),
             Self::Rollout(rollout) => Some(rollout.place()),
+            Self::Upgrade(upgrade::Upgrade::Proxies(proxies)) => Some(&mut proxies.place),
             Self::Ca(ca) => Some(ca.place()),
             _ => None,
         };
@@ -289,6 +290,7 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Token(token) => token.run(),
         Command::Cluster(cluster) => cluster.run(),
         Command::Upgrade(upgrade::Upgrade::Check(check)) => check.run(),
+        Command::Upgrade(upgrade::Upgrade::Proxies(proxies)) => proxies.run(),
         Command::Auth(auth) => auth.run(),
         Command::Login(login) => login.run(),
         Command::Context(context) => context.run(),

@@ -240,6 +240,10 @@ pub struct RunArgs {
     #[arg(long, hide = true, env = "KUMA_DATAPLANE_RESOURCES_MAX_MEMORY_BYTES")]
     max_memory_bytes: Option<u64>,
 
+    /// Under systemd: let `ursactl vm upgrade` replace this process without closing its connections, and keep them open for this long
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, hide_short_help = true, help_heading = "Stopping")]
+    pub hot_restart: Option<std::time::Duration>,
+
     /// Flags that every proxy has.
     #[command(flatten)]
     pub proxy: ProxyArgs,

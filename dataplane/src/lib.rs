@@ -13,7 +13,8 @@ use ursa_proxy::args::warn_of_unknown_kuma_variables;
 use ursa_proxy::control_plane::IpFamilyMode;
 use ursa_proxy::envoy::{GUARD_COMMAND, Guarded};
 use ursa_proxy::host::has_ipv6;
-use ursa_proxy::program::Companion;
+use ursa_proxy::hot_restart::{TAKE_OVER_COMMAND, TakeOver};
+use ursa_proxy::program::{Companion, Host};
 use ursa_proxy::{ProxySpec, program};
 use ursa_runtime::{ExitStatus, version};
 
@@ -54,6 +55,9 @@ pub enum Command {
     /// Exec Envoy, so that it exits when the given parent process does
     #[command(hide = true, name = GUARD_COMMAND)]
     EnvoyGuard(Guarded),
+    /// Start the process that takes over in a hot restart
+    #[command(hide = true, name = TAKE_OVER_COMMAND)]
+    TakeOver(TakeOver),
 }
 
 const AFTER_RUN: &str = "\
@@ -119,7 +123,10 @@ pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
         &config,
         config.proxy.clone(),
         spec,
-        args.proxy.host(),
+        Host {
+            hot_restart: args.hot_restart,
+            ..args.proxy.host()
+        },
         Some(companion),
     )?)
 }

@@ -17,6 +17,10 @@ fn main() -> ExitCode {
             Ok(status) => status.exit(),
             Err(error) => error.into(),
         },
+        Command::TakeOver(successor) => match successor.run() {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => error.into(),
+        },
         Command::Version => {
             println!("dataplane {}", ursa_runtime::version::TEXT);
             return ExitCode::SUCCESS;

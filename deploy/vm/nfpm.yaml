@@ -48,6 +48,8 @@ contents:
   - { src: units/ursa-drained.service, dst: /usr/lib/systemd/system/ursa-drained.service, file_info: { mode: 0644 } }
   - { src: units/ursa-backup.service, dst: /usr/lib/systemd/system/ursa-backup.service, file_info: { mode: 0644 } }
   - { src: units/ursa-backup.timer, dst: /usr/lib/systemd/system/ursa-backup.timer, file_info: { mode: 0644 } }
+  - { src: units/ursa-upgrade.socket, dst: /usr/lib/systemd/system/ursa-upgrade.socket, file_info: { mode: 0644 } }
+  - { src: "units/ursa-upgrade@.service", dst: "/usr/lib/systemd/system/ursa-upgrade@.service", file_info: { mode: 0644 } }
   - { src: units/ursa-renew.service, dst: /usr/lib/systemd/system/ursa-renew.service, file_info: { mode: 0644 } }
   - { src: units/ursa-renew.timer, dst: /usr/lib/systemd/system/ursa-renew.timer, file_info: { mode: 0644 } }
   # systemd reads it for every unit whose name begins with `ursa-zone-`.

@@ -109,6 +109,8 @@ pub struct Clouds {
     pub proxy_environment: Vec<(&'static str, String)>,
     /// Extra labels for each sidecar that is started later. A change does not affect running sidecars.
     pub sidecar_labels: Vec<(&'static str, &'static str)>,
+    /// Extra flags for each sidecar that is started later.
+    pub sidecar_flags: Vec<&'static str>,
 }
 
 impl Clouds {
@@ -128,6 +130,7 @@ impl Clouds {
             ending: Ending::default(),
             proxy_environment: Vec::new(),
             sidecar_labels: Vec::new(),
+            sidecar_flags: Vec::new(),
         }
     }
 

@@ -316,7 +316,7 @@ impl Zone {
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
         let ads = AdsServer {
-            hold: ursa_zone_cp::recovery::Hold::default(),
+            hold: Default::default(),
             registrar: Registrar::new(zone.clone(), memory.views.subscribe(), store),
             worlds: world_views,
             connections,

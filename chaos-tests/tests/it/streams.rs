@@ -2,6 +2,7 @@
 //! the plan of the change has said so.
 
 mod held;
+mod hot_restart;
 mod policies;
 
 use std::collections::BTreeSet;

@@ -3,11 +3,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use serde::{Deserialize, Serialize};
 
 use crate::files::Journal;
 use crate::plane::Plane;
-use crate::record::Record;
+use crate::record::{Record, Schedule};
 use crate::stop::{InstallError, Result};
 use crate::system;
 use crate::units::BACKUP_TIMER;
@@ -42,15 +41,6 @@ fn hours(text: &str) -> std::result::Result<u64, String> {
     let count = |unit: char, hours: u64| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(hours);
     let hours = count('h', 1).or(count('d', 24)).filter(|hours| (1..=365 * 24).contains(hours));
     hours.ok_or_else(|| "give whole hours or days, from 1h to 365d".to_owned())
-}
-
-/// The settings of the scheduled backups.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Schedule {
-    recipients: Vec<String>,
-    hours: u64,
-    keep: u32,
-    dir: PathBuf,
 }
 
 impl Schedule {

@@ -25,6 +25,8 @@ mod production;
 mod record;
 mod renew;
 mod setup;
+mod stage;
+mod staged;
 mod stop;
 mod system;
 mod token;
@@ -64,6 +66,12 @@ pub enum Command {
     /// Upgrade this machine from a bundle (the archive of a release), and roll back if the new version does not work
     #[command(after_help = EXITS)]
     Upgrade(upgrade::Upgrade),
+    /// Keep a bundle on this machine, so that `ursactl upgrade proxies` can switch its sidecars to it; this restarts nothing
+    #[command(after_help = EXITS)]
+    Stage(stage::Stage),
+    /// Answer one order of `ursactl upgrade proxies` on standard input; the unit ursa-upgrade.socket runs this
+    #[command(hide = true)]
+    Answer,
     /// Roll back to the previous version
     Rollback,
     /// Remove Ursa from this machine; callers then connect directly to the machine's services
@@ -86,6 +94,8 @@ pub fn run(command: Command, check: Check) -> ExitCode {
         Command::Wait => wait::wait(),
         Command::Doctor(arguments) => doctor::doctor(&arguments),
         Command::Upgrade(arguments) => upgrade::upgrade(&arguments),
+        Command::Stage(arguments) => stage::stage(&arguments),
+        Command::Answer => stage::answer(),
         Command::Rollback => upgrade::rollback(),
         Command::Uninstall(arguments) => uninstall::uninstall(&arguments),
     };

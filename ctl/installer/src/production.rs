@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use crate::backup;
 use crate::files::{CREDENTIALS, File, Journal, Reader};
 use crate::plane::Plane;
-use crate::record::Record;
+use crate::record::{Record, Schedule};
 use crate::stop::{InstallError, Result};
 use crate::system;
 
@@ -70,7 +70,7 @@ pub(crate) fn finish(record: &mut Record, plane: Plane) -> Result<()> {
             "{BACKUP_KEY} names no public key: run `ursactl vm backup --recipient age1...`"
         ))
     })?;
-    backup::schedule(record, plane, backup::Schedule::daily(vec![recipient]))?;
+    backup::schedule(record, plane, Schedule::daily(vec![recipient]))?;
     println!(
         "Move {BACKUP_KEY} off this machine: only that key opens the backups. Keep a copy of {} too.\n",
         key_file()

@@ -1,10 +1,9 @@
 //! The record of what is installed on this machine: `/var/lib/ursa/install.json`. Repeated commands, `upgrade` and `uninstall` read it.
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::Schedule;
 use crate::files::{CREDENTIALS, Reader, STATE, replace};
 use crate::plane::Plane;
 use crate::stop::{InstallError, Result};
@@ -47,6 +46,11 @@ impl Workload {
         (15006 + step, 15001 + step)
     }
 
+    /// The sidecar's working folder.
+    pub(crate) fn work_dir(&self) -> PathBuf {
+        Path::new("/run/ursa").join(&self.name)
+    }
+
     /// The port of the sidecar's DNS resolver.
     pub(crate) fn resolver_port(&self) -> u16 {
         15053 + 1000 * self.slot
@@ -55,6 +59,15 @@ impl Workload {
 
 /// Maximum number of sidecars per machine. With more sidecars, their port numbers would reach the kernel's ephemeral port range.
 pub(crate) const MAX_WORKLOADS: u16 = 16;
+
+/// The settings of the scheduled backups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Schedule {
+    pub recipients: Vec<String>,
+    pub hours: u64,
+    pub keep: u32,
+    pub dir: PathBuf,
+}
 
 /// This machine's role and settings in the mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use crate::record::Record;
 use crate::stop::{InstallError, Result};
 use crate::units::{BACKUP_TIMER, INGRESS_UNIT, TIMER};
 use crate::workload::redirect_to;
-use crate::{node, system};
+use crate::{node, staged, system};
 
 const USERS: [&str; 2] = ["ursa-cp", "ursa-proxy"];
 
@@ -47,6 +47,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
         leave(plane, record.node)?;
     }
     stop(TIMER);
+    staged::unstage()?;
     if record.backups.is_some() {
         stop(BACKUP_TIMER);
     }

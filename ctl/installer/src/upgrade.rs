@@ -1,28 +1,29 @@
 //! Upgrades the package, and rolls back if the new version does not work.
 //!
 //! The old package and the control plane's data are copied before anything is replaced. Proxies keep running while the control
-//! plane is down. Afterwards the proxies are drained and restarted one by one.
+//! plane is down. Afterwards the proxies restart one by one: sidecars hot, so that they keep their connections, and the ingress after a drain.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use ursa_runtime::hot_restart::{self, Outcome};
 
-use crate::node;
 use crate::packages::{INSTALLED_PACKAGE, Lock, Packages, check_architecture, copy, fresh, keep, remove};
 use crate::plane::{self, Plane};
-use crate::record::Record;
+use crate::record::{Record, Workload};
 use crate::stop::{InstallError, Result};
 use crate::system::{self, wait_for};
 use crate::units::{DIAGNOSTICS, INGRESS_READINESS, INGRESS_UNIT, ready};
 use crate::workload::redirect_to;
+use crate::{node, staged};
 
 /// Folder with the previous package, and the control plane's data from before the upgrade.
 const PREVIOUS: &str = "/var/lib/ursa/previous";
 /// Folder with the old package and data during an upgrade. If it exists afterwards, the upgrade was interrupted.
 pub(crate) const UNFINISHED: &str = "/var/lib/ursa/upgrade";
 /// Where a bundle is unpacked.
-const UNPACKED: &str = "/var/lib/ursa/bundle";
+pub(crate) const UNPACKED: &str = "/var/lib/ursa/bundle";
 /// Name of the file that records the version of the store's data format. An older program reads this file to detect data that it cannot
 /// read.
 const LEVEL: &str = "level";
@@ -34,15 +35,26 @@ pub struct Upgrade {
     pub bundle: PathBuf,
 }
 
+/// What happens to a sidecar that cannot restart hot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Otherwise {
+    /// It is drained and restarted.
+    Restart,
+    /// The upgrade fails.
+    Fail,
+}
+
 /// `ursactl vm upgrade`
 pub(crate) fn upgrade(arguments: &Upgrade) -> Result<()> {
     system::check_rights()?;
-    let done = upgrade_to(&arguments.bundle);
+    let _alone = staged::exclusive()?;
+    let done = upgrade_to(&arguments.bundle, Otherwise::Restart);
     remove(UNPACKED)?;
-    done
+    // A rollout would otherwise switch to the staged bundle, which may be older.
+    done.and_then(|()| staged::unstage())
 }
 
-fn upgrade_to(bundle: &Path) -> Result<()> {
+pub(crate) fn upgrade_to(bundle: &Path, otherwise: Otherwise) -> Result<()> {
     let record = Record::read()?;
     let kind = Packages::of_machine()
         .ok_or_else(|| InstallError::refused("the package `ursa` is not installed here: install.sh of the bundle installs it"))?;
@@ -57,22 +69,14 @@ fn upgrade_to(bundle: &Path) -> Result<()> {
         println!("Version {to} is installed already: nothing was changed.");
         return Ok(());
     }
-    let present = kind
-        .find(Path::new(INSTALLED_PACKAGE))
-        .filter(|package| kind.version_of(package).is_ok_and(|version| version == from));
-    let present = present.ok_or_else(|| {
-        let extension = kind.extension();
-        InstallError::refused(format!(
-            "a rollback would be impossible: put the .{extension} of version {from}, from its bundle, into {INSTALLED_PACKAGE}"
-        ))
-    })?;
+    let present = installed_package(kind, &from)?;
 
     // Take the package lock before anything is stopped.
     let lock = kind.lock()?;
     let was_connected = is_connected(&record);
     eprintln!("Replacing {from} with {to}. Traffic continues meanwhile");
     prepare(&present, &record)?;
-    if let Err(why) = replace(kind, &package, &record, was_connected, &lock) {
+    if let Err(why) = replace(kind, &package, &record, was_connected, otherwise, &lock) {
         eprintln!("{why}\nRolling back to {from}");
         go_back(kind, &record, &lock).map_err(|again| {
             InstallError::failed(format!(
@@ -80,7 +84,8 @@ fn upgrade_to(bundle: &Path) -> Result<()> {
             ))
         })?;
         return Err(InstallError::failed(format!(
-            "version {to} does not work here, so {from} runs again, with its data as they were"
+            "version {to} does not work here, so {from} runs again, with its data as they were: {}",
+            why.to_string().lines().next().unwrap_or_default()
         )));
     }
     keep(&package)?;
@@ -88,6 +93,19 @@ fn upgrade_to(bundle: &Path) -> Result<()> {
     fs::rename(UNFINISHED, PREVIOUS).map_err(|error| InstallError::because(format_args!("cannot make {PREVIOUS}"), &error))?;
     println!("Version {to} runs. `ursactl vm rollback` goes back to {from}.");
     Ok(())
+}
+
+/// Returns the copy of the installed package, which a rollback needs.
+pub(crate) fn installed_package(kind: Packages, version: &str) -> Result<PathBuf> {
+    let present = kind.find(Path::new(INSTALLED_PACKAGE));
+    present
+        .filter(|package| kind.version_of(package).is_ok_and(|own| own == version))
+        .ok_or_else(|| {
+            let extension = kind.extension();
+            InstallError::refused(format!(
+                "a rollback would be impossible: put the .{extension} of version {version}, from its bundle, into {INSTALLED_PACKAGE}"
+            ))
+        })
 }
 
 /// Stops the control plane and saves what a rollback needs: the package and the data.
@@ -139,7 +157,7 @@ fn is_connected(record: &Record) -> bool {
 }
 
 /// Unpacks the bundle, finds its package, and checks that the package is undamaged.
-fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
+pub(crate) fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
     let folder = if bundle.is_dir() {
         bundle
     } else {
@@ -156,9 +174,9 @@ fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
     Ok(package)
 }
 
-fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool, lock: &Lock) -> Result<()> {
+fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool, otherwise: Otherwise, lock: &Lock) -> Result<()> {
     kind.replace(package, lock)?;
-    start_all(record)?;
+    start_all(record, otherwise)?;
     // Standby counts as connected: when a zone's active node is upgraded, another node takes over.
     if was_connected && wait_for(ONLINE, || is_connected(record).then_some(())).is_none() {
         return Err(InstallError::failed("the control plane does not connect to the others any more"));
@@ -167,7 +185,7 @@ fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool,
 }
 
 /// Restarts the control plane and then each proxy, waiting for each to be ready.
-fn start_all(record: &Record) -> Result<()> {
+fn start_all(record: &Record, otherwise: Otherwise) -> Result<()> {
     if let Some(plane) = record.plane() {
         restart(plane.unit(), DIAGNOSTICS)?;
     }
@@ -182,7 +200,28 @@ fn start_all(record: &Record) -> Result<()> {
     record
         .workloads
         .iter()
-        .try_for_each(|workload| restart(&workload.unit(), workload.readiness_port()))
+        .try_for_each(|workload| restart_sidecar(workload, otherwise))
+}
+
+fn restart_sidecar(workload: &Workload, otherwise: Otherwise) -> Result<()> {
+    let (unit, port) = (workload.unit(), workload.readiness_port());
+    match hot_restart::request(&workload.work_dir()) {
+        Outcome::Done(_) => {
+            eprintln!("Restarted {unit} hot: its connections stay open");
+            ready(&unit, port)
+        }
+        Outcome::Failed(why) => Err(InstallError::failed(format!(
+            "the new sidecar of {} did not start: {why}\nThe whole log: journalctl -u {unit}",
+            workload.name
+        ))),
+        Outcome::Impossible(why) if otherwise == Otherwise::Fail => Err(InstallError::failed(format!(
+            "{unit} cannot restart without closing its connections, because {why}. Run `ursactl vm upgrade` on the machine"
+        ))),
+        Outcome::Impossible(why) => {
+            eprintln!("{unit} cannot restart hot, because {why}. Its connections will close");
+            restart(&unit, port)
+        }
+    }
 }
 
 fn restart(unit: &str, port: u16) -> Result<()> {
@@ -205,7 +244,7 @@ fn go_back(kind: Packages, record: &Record, lock: &Lock) -> Result<()> {
         }
     }
     kind.replace(&package, lock)?;
-    start_all(record)?;
+    start_all(record, Otherwise::Restart)?;
     keep(&package)?;
     remove(UNFINISHED)
 }
@@ -213,6 +252,11 @@ fn go_back(kind: Packages, record: &Record, lock: &Lock) -> Result<()> {
 /// `ursactl vm rollback`
 pub(crate) fn rollback() -> Result<()> {
     system::check_rights()?;
+    let _alone = staged::exclusive()?;
+    return_to_previous()
+}
+
+pub(crate) fn return_to_previous() -> Result<()> {
     let record = Record::read()?;
     let kind = Packages::of_machine().ok_or_else(|| InstallError::refused("the package `ursa` is not installed here"))?;
     let lock = kind.lock()?;
@@ -237,10 +281,11 @@ pub(crate) fn rollback() -> Result<()> {
     }
     // Replace only the package, and do not restore the data backup. The current data is newer, and the previous version can read it.
     let version = kind.version_of(&package)?;
-    let changed = kind.replace(&package, &lock).and_then(|()| start_all(&record));
+    let changed = kind.replace(&package, &lock).and_then(|()| start_all(&record, Otherwise::Restart));
     if let Err(why) = changed {
         let present = kind.find(Path::new(INSTALLED_PACKAGE)).ok_or_else(|| why.clone())?;
-        kind.replace(&present, &lock).and_then(|()| start_all(&record))?;
+        kind.replace(&present, &lock)
+            .and_then(|()| start_all(&record, Otherwise::Restart))?;
         return Err(InstallError::failed(format!(
             "version {version} does not work any more, so the present one runs again: {why}"
         )));

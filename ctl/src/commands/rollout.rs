@@ -31,6 +31,17 @@ pub(crate) struct InWaves {
     /// proxies (east 10%), one or more zones (west,north), the zones with a label (env=prod), or all remaining zones (rest)
     #[arg(long, value_name = "WAVES", conflicts_with_all = ["wait", "force"])]
     pub rollout: Option<String>,
+    #[command(flatten)]
+    watch: Watch,
+    /// Write a resource even if a Kubernetes cluster manages it (label `ursa.io/cluster`), or if a rollout is changing it; that rollout is
+    /// aborted
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// The flags that say how a rollout is watched. A command that has them also needs a flag `rollout`.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct Watch {
     /// How long to watch the calls of a wave before the next wave starts [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "rollout")]
     bake: Option<Duration>,
@@ -42,16 +53,31 @@ pub(crate) struct InWaves {
     #[arg(long, value_name = "GATE,GATE", value_delimiter = ',', requires = "rollout", ignore_case = true,
         value_parser = ["failed", "refused", "slow", "volume", "config", "proxies"])]
     ignore: Vec<String>,
-    /// Name of the rollout [default: the name of the first resource]
+    /// Name of the rollout [default: the name of the first resource, or upgrade-proxies]
     #[arg(long, value_name = "NAME", requires = "rollout")]
     rollout_name: Option<String>,
     /// Wait until the rollout ends or pauses; exit with 0 only if it succeeded
     #[arg(long, requires = "rollout")]
     follow: bool,
-    /// Write a resource even if a Kubernetes cluster manages it (label `ursa.io/cluster`), or if a rollout is changing it; that rollout is
-    /// aborted
-    #[arg(long)]
-    pub force: bool,
+}
+
+impl Watch {
+    /// Adds these flags to `request`, and sends it to the route `path`, which starts a rollout.
+    pub(crate) fn start(&self, client: &mut Client, mesh: &str, path: &str, mut request: Value) -> Result<()> {
+        request["bake"] = json!(self.bake.map(|bake| format!("{}s", bake.as_secs())));
+        request["minCalls"] = json!(self.min_calls);
+        request["ignore"] = self.ignore.iter().map(|gate| gate.to_ascii_lowercase()).collect();
+        request["name"] = json!(self.rollout_name.as_deref().unwrap_or_default());
+        let answer = client.call(Method::POST, path, Some(&request))?.body;
+        warnings(&answer);
+        let name = meta(&answer).name;
+        if self.follow {
+            return follow(client, mesh, name);
+        }
+        print(&line(name, &StatusText::of(&answer).message))?;
+        note(&format!("Watch it with `ursactl rollout status {name} --mesh {mesh} --follow`."));
+        Ok(())
+    }
 }
 
 impl InWaves {
@@ -69,9 +95,9 @@ impl InWaves {
         let [waves, bake, min_calls, ignore] = ROLLOUT_ANNOTATIONS.map(|(name, _)| annotation(name).unwrap_or_default());
         let is_equal = [
             self.rollout.as_ref().map(|flag| flag.trim() == waves),
-            self.bake.map(|flag| duration(bake) == Ok(flag)),
-            self.min_calls.map(|flag| min_calls.parse() == Ok(flag)),
-            (!self.ignore.is_empty()).then(|| self.ignore.join(",").eq_ignore_ascii_case(&ignore.replace(' ', ""))),
+            self.watch.bake.map(|flag| duration(bake) == Ok(flag)),
+            self.watch.min_calls.map(|flag| min_calls.parse() == Ok(flag)),
+            (!self.watch.ignore.is_empty()).then(|| self.watch.ignore.join(",").eq_ignore_ascii_case(&ignore.replace(' ', ""))),
         ];
         let title = document.kind.title(&document.mesh, &document.name);
         let mut missing = Vec::new();
@@ -95,19 +121,7 @@ impl InWaves {
     /// Starts the rollout. `request` is an object with the field `put`, `delete` or both.
     pub(crate) fn start(&self, client: &mut Client, mesh: &str, mut request: Value) -> Result<()> {
         request["waves"] = json!(self.rollout);
-        request["bake"] = json!(self.bake.map(|bake| format!("{}s", bake.as_secs())));
-        request["minCalls"] = json!(self.min_calls);
-        request["ignore"] = self.ignore.iter().map(|gate| gate.to_ascii_lowercase()).collect();
-        request["name"] = json!(self.rollout_name.as_deref().unwrap_or_default());
-        let answer = client.call(Method::POST, &collection(mesh), Some(&request))?.body;
-        warnings(&answer);
-        let name = meta(&answer).name;
-        if self.follow {
-            return follow(client, mesh, name);
-        }
-        print(&line(name, &StatusText::of(&answer).message))?;
-        note(&format!("Watch it with `ursactl rollout status {name} --mesh {mesh} --follow`."));
-        Ok(())
+        self.watch.start(client, mesh, &collection(mesh), request)
     }
 }
 
@@ -222,6 +236,8 @@ fn follow(client: &mut Client, mesh: &str, name: &str) -> Result<()> {
             Phase::Running => shown.show(&now.summary),
             Phase::Succeeded => return Ok(()),
             Phase::Paused => return Err(Error::new(Exit::Late, format!("the rollout is paused. {}", ways_on(name, mesh)))),
+            _ if now.going_back => shown.show("the machines of this wave go back"),
+            _ if now.is_upgrade => return Err(Error::failed("the upgrade was stopped; earlier waves keep the new version")),
             _ => return Err(Error::failed("the rollout has ended, and no zone has its changes")),
         }
         std::thread::sleep(PAUSE);
@@ -322,6 +338,8 @@ fn waves(now: &ursa_rollout::Progress) -> Table {
     for (number, zones) in (1..).zip(&now.waves) {
         let has = match (now.phase, number <= now.wave) {
             (Phase::Succeeded, _) | (Phase::Running | Phase::Paused, true) => "yes",
+            (_, true) if now.is_upgrade && number < now.wave => "yes",
+            (_, true) if now.is_upgrade => "stopped",
             (_, true) => "not any more",
             (_, false) => "no",
         };

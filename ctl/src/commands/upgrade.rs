@@ -20,11 +20,14 @@ use crate::terminal::{Paint, line, print, width};
 use crate::text::wrap;
 
 mod notes;
+mod proxies;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Upgrade {
     /// Show the order of an upgrade to this program's version, and the changes that concern your mesh; it changes nothing
     Check(Check),
+    /// List the machines and workloads whose proxies are not up to date, or upgrade them in waves
+    Proxies(proxies::Proxies),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -265,6 +268,9 @@ impl Check {
         let mesh = Mesh::read(&mut client)?;
         let from = self.from.unwrap_or(mesh.oldest());
         let mut out = mesh.versions() + "\n";
+        if !mesh.is_global {
+            out += "This is only one zone. If it has a global control plane, ask that one about the whole mesh.\n";
+        }
         let Some(to) = Release::all().find(|release| *release > from) else {
             out += &match mesh.old_proxies.values().sum::<usize>() {
                 _ if from > Release::CURRENT => {
@@ -274,7 +280,7 @@ impl Check {
                     format!("Everything runs {from}. To prepare the next upgrade, run this command with the ursactl of the next version.\n")
                 }
                 count => format!(
-                    "All control planes run {from}. Restart the {count} older proxies with the new version: docs/operate/upgrade.md\n"
+                    "All control planes run {from}, and {count} proxies are older: `ursactl upgrade proxies` shows how to upgrade them.\n"
                 ),
             };
             let previous = Release::all().rfind(|release| *release < from).map(|previous| previous.to_string());
@@ -287,7 +293,7 @@ impl Check {
         let mut steps = mesh.steps(to);
         steps.push(match to < Release::CURRENT {
             true => format!("Run this command again: do not skip a version on the way to {}.", Release::CURRENT),
-            false => "Restart the proxies with the new version. The old ones keep working until then.".to_owned(),
+            false => "Upgrade the proxies: `ursactl upgrade proxies` lists them. The old ones keep working until then.".to_owned(),
         });
         out.extend(steps.iter().zip(1..).map(|(step, number)| hanging(&format!("  {number}. "), step)));
         let (all, mut shown) = (notes::of(from), 0);
@@ -302,7 +308,10 @@ impl Check {
                 let names = if note.conditions.is_empty() { None } else { judge.concerns(note)? };
                 match names.or_else(|| self.all.then(BTreeSet::new)) {
                     Some(names) if names.is_empty() => texts.push(hanging("  - ", &note.text)),
-                    Some(names) => texts.push(hanging("  - ", &format!("{} See: {}.", note.text, listed(&names)))),
+                    Some(names) => texts.push(hanging(
+                        "  - ",
+                        &format!("{} Check whether this holds for: {}.", note.text, listed(&names)),
+                    )),
                     None => {}
                 }
             }

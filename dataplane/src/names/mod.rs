@@ -19,6 +19,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_proxy::control_plane::Names;
+use ursa_proxy::hot_restart;
 use ursa_proxy::program::{CompanionContext, Error};
 use ursa_proxy::readiness::Phase;
 use ursa_runtime::lease::Deadline;
@@ -62,7 +63,7 @@ pub(crate) struct Settings {
 /// The port is taken.
 pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        let sockets = Sockets::bind(settings.port, settings.ipv6).await?;
+        let sockets = Sockets::bind(settings.port, settings.ipv6, &context.sockets)?;
         info!(addresses = ?sockets.addresses, "names of the mesh are resolved here");
         let metrics = Metrics::default();
         metrics.register(&mut context.registry.lock());
@@ -80,15 +81,15 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
         });
         for socket in sockets.udp {
             let resolver = resolver.clone();
-            context
-                .tasks
-                .spawn("dns-udp", OnExit::Shutdown, |cancel| resolver.udp(socket, cancel));
+            context.tasks.spawn("dns-udp", OnExit::Shutdown, |cancel| {
+                context.sockets.in_turn(cancel.clone(), resolver.udp(socket, cancel))
+            });
         }
         for listener in sockets.tcp {
             let resolver = resolver.clone();
-            context
-                .tasks
-                .spawn("dns-tcp", OnExit::Shutdown, |cancel| resolver.tcp(listener, cancel));
+            context.tasks.spawn("dns-tcp", OnExit::Shutdown, |cancel| {
+                context.sockets.in_turn(cancel.clone(), resolver.tcp(listener, cancel))
+            });
         }
         if let Some(kept) = kept {
             let newest = publisher.newest.subscribe();
@@ -192,7 +193,7 @@ struct Sockets {
 }
 
 impl Sockets {
-    async fn bind(port: u16, ipv6: bool) -> Result<Self, Error> {
+    fn bind(port: u16, ipv6: bool, open: &hot_restart::Sockets) -> Result<Self, Error> {
         let mut sockets = Self {
             addresses: Vec::new(),
             udp: Vec::new(),
@@ -207,9 +208,9 @@ impl Sockets {
                 flag: "--dns-proxy-port, or give --dns-enabled=false",
                 source: serve::unavailable(source),
             };
-            let udp = UdpSocket::bind(wanted).await.map_err(failed)?;
+            let udp = open.udp(wanted).map_err(failed)?;
             let address = udp.local_addr().map_err(failed)?; // tests let the system choose the port
-            sockets.tcp.push(TcpListener::bind(address).await.map_err(failed)?);
+            sockets.tcp.push(open.tcp(address).map_err(failed)?);
             sockets.udp.push(udp);
             sockets.addresses.push(address);
         }

@@ -141,7 +141,8 @@ impl Resolver {
         loop {
             let received = tokio::select! {
                 biased;
-                () = cancel.cancelled() => return,
+                // After a hot restart, clients still wait for these answers.
+                () = cancel.cancelled() => return waiting.collect().await,
                 Some(()) = waiting.next() => continue,
                 received = socket.recv_from(&mut buffer) => received,
             };

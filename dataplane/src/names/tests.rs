@@ -73,7 +73,7 @@ impl Site {
         let path = dir.path().join("resolv.conf");
         let text: String = nameservers.iter().map(|ip| format!("nameserver {ip}\n")).collect();
         std::fs::write(&path, text).unwrap();
-        let mut sockets = Sockets::bind(network::next_port(), false).await.unwrap();
+        let mut sockets = Sockets::bind(network::next_port(), false, &Default::default()).unwrap();
         let address = sockets.addresses[0];
         let publisher = Publisher::new(Metrics::default());
         let port = if port == 0 { address.port() } else { port };
@@ -240,7 +240,9 @@ async fn a_connection_without_a_nameserver_is_told_to_try_again() {
 #[tokio::test]
 async fn a_taken_port_is_explained() {
     let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let error = Sockets::bind(taken.local_addr().unwrap().port(), false).await.err().unwrap();
+    let error = Sockets::bind(taken.local_addr().unwrap().port(), false, &Default::default())
+        .err()
+        .unwrap();
     let message = ursa_runtime::error::Chain(&error).to_string();
     assert!(
         message.contains("--dns-proxy-port") && message.contains("another process"),

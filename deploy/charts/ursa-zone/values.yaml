@@ -51,6 +51,10 @@ gateway:
 scaleFromZero:
   enabled: false                # the control plane may scale Deployments, in all namespaces
 
+# `ursactl upgrade proxies` restarts the workloads whose sidecars are outdated: docs/operate/upgrade-proxies.md.
+restartWorkloads:
+  enabled: false                # the control plane may change Deployments, StatefulSets and DaemonSets, in all namespaces
+
 # The way into this cluster for other zones, and out of it to servers that are not in the mesh.
 ingress:
   enabled: true

@@ -8,7 +8,7 @@ esac
 if [ -d /run/systemd/system ]; then
   # First callers must reach the services without their sidecars.
   /usr/lib/ursa/bin/dataplane transparent-proxy uninstall >/dev/null 2>&1 || true
-  systemctl disable --now --quiet ursa-renew.timer ursa-backup.timer 2>/dev/null || true
+  systemctl disable --now --quiet ursa-renew.timer ursa-backup.timer ursa-upgrade.socket 2>/dev/null || true
   systemctl disable --now --quiet ursa-zone-ingress.service ursa-zone-cp.service ursa-global-cp.service 2>/dev/null || true
   for workload in /etc/ursa/workloads/*/; do
     [ ! -d "$workload" ] || systemctl disable --now --quiet "ursa-sidecar@$(basename "$workload").service" 2>/dev/null || true

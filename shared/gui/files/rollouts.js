@@ -22,7 +22,8 @@ const Phase = ({ phase }) => html`<${Badge} kind=${PHASES[phase]?.[0]}>${PHASES[
 const Link = ({ rollout: { mesh, name } }) => html`<a href=${to('meshes', mesh, 'rollouts', name)}>${name}</a>`;
 
 /** Summarizes a rollout, as in "changes MeshTimeout x, deletes MeshRetry y and 3 more". */
-function what({ mesh, spec: { changes } }) {
+function what({ mesh, spec: { changes, upgrades } }) {
+  if (upgrades) return 'gives proxies a new version';
   const verb = ({ spec, replaces }) => (spec ? (replaces ? 'changes' : 'creates') : 'deletes');
   const names = changes.slice(0, NAMED).map((change) => `${verb(change)} ${nameOf({ ...change, mesh })}`);
   return names.join(', ') + (changes.length > NAMED ? ` and ${changes.length - NAMED} more` : '');
@@ -61,7 +62,7 @@ function Difference({ rollout, isShort }) {
   useEffect(() => {
     readChanges(rollout).then((found) => set({ changes: found }), (failure) => set({ error: failure }));
   }, [rollout.creationTime]);
-  return html`<${Problem} error=${error} />${changes && html`<${Changes} changes=${changes} isShort=${isShort} />`}`;
+  return html`<${Problem} error=${error} />${changes?.length > 0 && html`<${Changes} changes=${changes} isShort=${isShort} />`}`;
 }
 
 /** The card of a rollout that runs or is paused. `children` appear above its buttons. */

@@ -239,6 +239,7 @@ impl Respondent for ZoneQuestions {
                 let wait = Duration::from_millis(*wait_ms).min(in_effect::MAX_WAIT);
                 return self.ask_at_once(&[], &question, wait + STATE_TIMEOUT);
             }
+            Question::Upgrade { units, .. } => return self.ask_at_once(&Vec::from_iter(units.keys().cloned()), &question, ZONE_TIMEOUT),
             Question::Held { zones, action } => {
                 let timeout = if *action == HeldAction::List { STATE_TIMEOUT } else { ZONE_TIMEOUT };
                 return self.ask_at_once(zones, &question, timeout);

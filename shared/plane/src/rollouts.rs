@@ -14,6 +14,7 @@ use ursa_rollout::{
     Active, Step, Supervisor, ca,
     drain::{self, Drain},
     relays,
+    upgrade::{GoingBack, RollbackOrders},
 };
 use ursa_runtime::{CancellationToken, heartbeat};
 use ursa_state::{Catalog, Changeset, Op, RequestId, View};
@@ -80,8 +81,19 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
             supervisors = join_all(looks).await.into_iter().collect();
         }
     };
+    let returns = async {
+        let (mut ticker, mut returns) = (heartbeat::every(POLL_INTERVAL, &cancel), BTreeMap::new());
+        while let Some(lead) = next_pass(&plane, &mut ticker, |view| GoingBack::all(view).next().is_some()).await {
+            let looks = GoingBack::all(&lead.0.durable).map(|rollout| {
+                let seen = returns.remove(&rollout.resource().create_revision).unwrap_or_default();
+                go_back(&plane, lead.1, rollout, seen).boxed()
+            });
+            let looks: Vec<_> = looks.collect();
+            returns = join_all(looks).await.into_iter().collect();
+        }
+    };
     cancel
-        .run_until_cancelled(futures::future::join3(rollouts, rotations, drains))
+        .run_until_cancelled(futures::future::join4(rollouts, rotations, drains, returns))
         .await;
     // If the store has shut down, the process is about to exit.
     cancel.cancelled().await;
@@ -97,6 +109,15 @@ async fn supervise(plane: &Plane, (catalog, term): &Lead, rollout: Active, mut s
         commit(plane, *term, &key, &format!("{step:?}"), rollout.ops(&step, catalog, at)).await;
     }
     (key, supervisor)
+}
+
+async fn go_back(plane: &Plane, term: u64, rollout: GoingBack, mut seen: RollbackOrders) -> (u64, RollbackOrders) {
+    if let Some(zones) = plane.respondent()
+        && let Some((end, op)) = seen.next(&rollout, zones.as_ref(), Timestamp::now()).await
+    {
+        commit(plane, term, &rollout.resource().key, &end, vec![op]).await;
+    }
+    (rollout.resource().create_revision, seen)
 }
 
 fn active_drains(view: &View) -> impl Iterator<Item = Drain> {

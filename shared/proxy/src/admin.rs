@@ -7,6 +7,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,9 +16,14 @@ use http_body_util::Full;
 use serde::Deserialize;
 use tokio::net::{TcpStream, UnixStream};
 
+use ursa_runtime::Tasks;
 use ursa_runtime::lease::within;
 
 use crate::http1::{self, Connection};
+
+mod pinned;
+
+use pinned::Pinned;
 
 /// Timeout of an admin call. Envoy's main thread responds in milliseconds unless it is stuck or starved.
 pub const DEADLINE: Duration = Duration::from_secs(3);
@@ -92,12 +98,26 @@ pub struct Connections {
 #[derive(Clone, Debug)]
 pub struct Admin {
     address: AdminAddress,
+    /// Once it is set, all calls use this connection instead.
+    pinned: Arc<OnceLock<Pinned>>,
 }
 
 impl Admin {
     /// Creates a client. It does not connect before the first call.
     pub fn new(address: AdminAddress) -> Self {
-        Self { address }
+        Self {
+            address,
+            pinned: Arc::default(),
+        }
+    }
+
+    /// Makes all clones use one connection from now on, so that they still reach this Envoy when another one has taken its address.
+    pub(crate) async fn pin(&self, tasks: &Tasks) -> Result<(), Error> {
+        if self.pinned.get().is_none() {
+            let connection = self.connect("/").await?;
+            self.pinned.get_or_init(|| Pinned::start(connection, tasks));
+        }
+        Ok(())
     }
 
     /// The address that this client connects to.
@@ -220,32 +240,42 @@ impl Admin {
         Ok((status, body.into()))
     }
 
-    async fn stream(&self, method: Method, path: &str, each: impl FnMut(&[u8])) -> Result<StatusCode, Error> {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::HOST, "envoy-admin")
-            .header(header::CONNECTION, "close")
-            .body(Full::default())
-            .expect("paths were parsed, or are our own");
+    async fn connect(&self, path: &str) -> Result<Connection, Error> {
         let connect = |source| Error::Connect {
             address: self.address.clone(),
             source,
         };
-        let exchange = |source| Error::Exchange {
+        let connection = match &self.address {
+            AdminAddress::Unix(socket) => Connection::open(UnixStream::connect(socket).await.map_err(connect)?).await,
+            AdminAddress::Tcp(address) => Connection::open(TcpStream::connect(address).await.map_err(connect)?).await,
+        };
+        connection.map_err(|source| Error::Exchange {
             path: path.to_owned(),
             source,
-        };
+        })
+    }
+
+    async fn stream(&self, method: Method, path: &str, mut each: impl FnMut(&[u8])) -> Result<StatusCode, Error> {
+        let pinned = self.pinned.get();
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::HOST, "envoy-admin")
+            .header(header::CONNECTION, if pinned.is_some() { "keep-alive" } else { "close" })
+            .body(Full::default())
+            .expect("paths were parsed, or are our own");
         let call = async {
-            let connection = match &self.address {
-                AdminAddress::Unix(socket) => Connection::open(UnixStream::connect(socket).await.map_err(connect)?).await,
-                AdminAddress::Tcp(address) => Connection::open(TcpStream::connect(address).await.map_err(connect)?).await,
+            let status = match pinned {
+                Some(pinned) => pinned.exchange(request).await.map(|(status, body)| {
+                    each(&body);
+                    status
+                }),
+                None => self.connect(path).await?.stream(request, MAX_BODY, each).await,
             };
-            connection
-                .map_err(exchange)?
-                .stream(request, MAX_BODY, each)
-                .await
-                .map_err(exchange)
+            status.map_err(|source| Error::Exchange {
+                path: path.to_owned(),
+                source,
+            })
         };
         within(DEADLINE, call)
             .await

@@ -164,6 +164,7 @@ impl ProxyArgs {
         Host {
             envoy: given_path(&self.envoy_default).cloned(),
             host_ip: given(&self.host_ip).map(str::to_owned),
+            hot_restart: None,
         }
     }
 

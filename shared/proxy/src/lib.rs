@@ -7,6 +7,7 @@
 //! program::run ── tasks ──> Supervisor ── control_plane::Client ──> POST https://<cp>/bootstrap
 //!      │                        │─────── envoy::Process  (a thread of its own forks, waits, reaps)
 //!      │                        │─────── Admin           (unix socket: ready, healthcheck/fail, stats)
+//!      │                        │─────── hot_restart     (a new process takes over, with a new Envoy)
 //!      │                        └─────── readiness       (GET /ready for probes)
 //!      ├──> mesh_metric     (metrics of Envoy and of the applications)
 //!      └──> Companion: what a program runs beside its Envoy, such as a resolver
@@ -25,6 +26,7 @@ pub mod counters;
 pub mod drain;
 pub mod envoy;
 pub mod host;
+pub mod hot_restart;
 mod http1;
 pub mod mesh_metric;
 pub mod metrics;

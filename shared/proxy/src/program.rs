@@ -4,9 +4,11 @@
 //! during the drain. When [`run`] returns, Envoy is no longer running.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::net::TcpListener;
@@ -24,6 +26,7 @@ use crate::config::{Loaded, ProxyConfig};
 use crate::control_plane::{self, AdminRelay, Client, NamesFeed, Retry, Traffic};
 use crate::envoy::leftover::TEMPORARY;
 use crate::envoy::{self, KillSwitch};
+use crate::hot_restart::{HotRestart, Sockets};
 use crate::mesh_metric;
 use crate::metrics::Metrics;
 use crate::readiness::{self, Phase};
@@ -53,6 +56,9 @@ pub enum Error {
     /// A temporary folder cannot be created.
     #[error("cannot make a temporary working folder; give one with --work-dir")]
     TempDir(#[source] std::io::Error),
+    /// The settings do not allow hot restarts, or the process that this one is to replace has sent nothing usable.
+    #[error("cannot prepare a hot restart")]
+    HotRestart(#[source] std::io::Error),
     /// The async runtime cannot start.
     #[error("cannot start the runtime")]
     Runtime(#[source] std::io::Error),
@@ -76,6 +82,8 @@ pub struct Host {
     pub envoy: Option<PathBuf>,
     /// The value of `$HOST_IP`. It is added to the metadata of the Envoy node.
     pub host_ip: Option<String>,
+    /// Allows hot restarts. A replaced process keeps its connections for at most this long.
+    pub hot_restart: Option<Duration>,
 }
 
 /// Starts the tasks that a program runs beside its Envoy. They begin before Envoy starts, and run until it has ended.
@@ -95,6 +103,8 @@ pub struct CompanionContext {
     pub kept_dir: Option<PathBuf>,
     /// The supervisor's current phase.
     pub phases: watch::Receiver<Phase>,
+    /// Opens the listening sockets, so that they survive a hot restart.
+    pub sockets: Sockets,
     readiness: [Readiness; 2],
 }
 
@@ -162,11 +172,20 @@ pub fn run(
         if let Some(file) = &config.account_token_file {
             token = Some(exchange_token(&client, &spec, file).await?);
         }
-        let folder = Folder::open(config.work_dir.as_deref())?;
+        if host.hot_restart.is_some() && config.work_dir.is_none() {
+            return Err(Error::HotRestart(std::io::Error::other("--hot-restart needs --work-dir")));
+        }
+        let hot_restart = host.hot_restart.map(|keep| HotRestart::new(keep, &mut spec.instance));
+        let hot_restart = hot_restart.transpose().map_err(Error::HotRestart)?.flatten().map(Arc::new);
+        let sockets = hot_restart.as_ref().map(|hot| hot.sockets()).unwrap_or_default();
+        let retired = hot_restart.as_ref().map(|hot| hot.retired()).unwrap_or_default();
+        let folder = Folder::open(config.work_dir.as_deref(), &sockets)?;
         let token = Token::new(token);
 
         let tasks = Tasks::new();
-        let late = Tasks::new();
+        // After a hot restart, only the tasks of Envoy itself go on.
+        let of_envoy = Tasks::new();
+        let late = of_envoy.child();
         let (readiness, beside) = (Readiness::until(tasks.cancel_token()), Readiness::new());
         let (phase, phases) = watch::channel(Phase::Starting);
         let registry = diagnostics::new_registry();
@@ -174,7 +193,7 @@ pub fn run(
         tasks.register_metrics(&mut registry.lock());
 
         let router = diagnostics::router(readiness.clone(), registry.clone(), Stages::new(STAGES));
-        serve_all(&config, &late, readiness::router(phases.clone(), beside.clone()), router).await?;
+        serve_all(&config, &late, &sockets, readiness::router(phases.clone(), beside.clone()), router)?;
 
         if let Some(file) = token_file {
             let (token, folder) = (token.clone(), folder.path.clone());
@@ -187,6 +206,7 @@ pub fn run(
             work_dir: folder.path.clone(),
             kept_dir: config.work_dir.is_some().then(|| folder.path.clone()),
             phases,
+            sockets,
             readiness: [readiness.clone(), beside],
         };
         let questions = AdminRelay::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
@@ -213,22 +233,40 @@ pub fn run(
             work_dir: folder.path.clone(),
             given_ca,
             token,
-            tasks: late.clone(),
+            tasks: of_envoy.clone(),
             switch: switch.clone(),
             guarded: true,
             phase,
             readiness,
             metrics,
+            hot_restart,
         };
-        tasks.spawn_fallible("proxy", OnExit::Shutdown, |cancel| supervisor.run(cancel));
-        stop_with(&late, &tasks);
+        supervise(supervisor, &tasks, late, retired);
+        stop_with(&of_envoy, &tasks);
 
         let status = tasks.run(grace).await;
         switch.kill(); // Envoy may still run after a second signal, or if a task did not end in time
-        late.shutdown(LATE_GRACE).await;
+        of_envoy.shutdown(LATE_GRACE).await;
         drop(folder);
         Ok(status)
     })
+}
+
+/// Runs the supervisor. When `retired` fires, the `late` tasks end, and the process ends without an error once the supervisor is done.
+fn supervise(supervisor: Supervisor, tasks: &Tasks, late: Tasks, retired: CancellationToken) {
+    let (owner, was_replaced) = (tasks.clone(), retired.clone());
+    tasks.spawn_fallible("proxy", OnExit::Shutdown, |cancel| {
+        supervisor.run(cancel).inspect_ok(move |()| {
+            if was_replaced.is_cancelled() {
+                owner.stop(StopReason::Requested);
+            }
+        })
+    });
+    tasks.spawn("retirement", OnExit::Ignore, |cancel| async move {
+        if cancel.run_until_cancelled(retired.cancelled()).await.is_some() {
+            late.cancel_token().cancel();
+        }
+    });
 }
 
 /// Exchanges the Pod's ServiceAccount token for a dataplane token. SIGTERM cancels it.
@@ -259,6 +297,7 @@ fn start_reports(beside: &CompanionContext, (questions, traffic): (AdminRelay, T
         feed: names.clone(),
         phases: phases.clone(),
         folder: beside.work_dir.clone(),
+        sockets: beside.sockets.clone(),
         redirected,
     });
     tasks.spawn("zone-watch", OnExit::Ignore, |cancel| {
@@ -283,50 +322,42 @@ fn stop_with(late: &Tasks, tasks: &Tasks) {
 }
 
 /// Serves the proxy's readiness endpoint. Also serves the application's probes and the diagnostics, if they are configured.
-async fn serve_all(config: &ProxyConfig, late: &Tasks, ready: Router, diagnostics: Router) -> Result<(), Error> {
+fn serve_all(config: &ProxyConfig, late: &Tasks, sockets: &Sockets, ready: Router, diagnostics: Router) -> Result<(), Error> {
+    let listen = |address, purpose, flag| {
+        sockets.tcp(address).map_err(|source| Error::Listen {
+            address,
+            purpose,
+            flag,
+            source: serve::unavailable(source),
+        })
+    };
+    let serve = |name: &'static str, listener: TcpListener, router: Router| {
+        let limits = serve::Limits {
+            max_connections: 256,
+            drain_timeout: LATE_GRACE / 2,
+            ..serve::Limits::default()
+        };
+        late.spawn(name, OnExit::Shutdown, |cancel| {
+            sockets.in_turn(cancel.clone(), serve::http(listener, router, limits, late.clone(), cancel))
+        });
+    };
     let address = SocketAddr::new(config.readiness.address, config.readiness.port);
-    let listener = listen(address, "readiness probes", "--readiness-address and --readiness-port").await?;
+    let listener = listen(address, "readiness probes", "--readiness-address and --readiness-port")?;
     let ready_at = listener.local_addr().unwrap_or(address);
-    serve_late(late, "readiness", listener, ready);
+    serve("readiness", listener, ready);
     info!(url = %format_args!("http://{ready_at}/ready"), "readiness is served here");
     if let Some(port) = config.app_probe_port {
         let address = SocketAddr::new(address.ip(), port);
-        let listener = listen(address, "probes of the application", "--app-probe-port").await?;
-        serve_late(
-            late,
-            "application-probes",
-            listener,
-            app_probes::router(address.ip(), &config.app_probes),
-        );
+        let listener = listen(address, "probes of the application", "--app-probe-port")?;
+        serve("application-probes", listener, app_probes::router(address.ip(), &config.app_probes));
     }
     if let Some(address) = config.diagnostics_address {
-        let listener = listen(address, "diagnostics", "--diagnostics-address").await?;
+        let listener = listen(address, "diagnostics", "--diagnostics-address")?;
         let address = listener.local_addr().unwrap_or(address);
-        serve_late(late, "diagnostics", listener, diagnostics);
+        serve("diagnostics", listener, diagnostics);
         info!(url = %format_args!("http://{address}/metrics"), "diagnostics are served here");
     }
     Ok(())
-}
-
-async fn listen(address: SocketAddr, purpose: &'static str, flag: &'static str) -> Result<TcpListener, Error> {
-    TcpListener::bind(address).await.map_err(|source| Error::Listen {
-        address,
-        purpose,
-        flag,
-        source: serve::unavailable(source),
-    })
-}
-
-fn serve_late(late: &Tasks, name: &'static str, listener: TcpListener, router: Router) {
-    let limits = serve::Limits {
-        max_connections: 256,
-        drain_timeout: LATE_GRACE / 2,
-        ..serve::Limits::default()
-    };
-    let owner = late.clone();
-    late.spawn(name, OnExit::Shutdown, |cancel| {
-        serve::http(listener, router, limits, owner, cancel)
-    });
 }
 
 /// The proxy's working folder. Dropping it releases the lock, and removes a temporary folder.
@@ -338,13 +369,13 @@ struct Folder {
 }
 
 impl Folder {
-    fn open(configured: Option<&Path>) -> Result<Self, Error> {
+    fn open(configured: Option<&Path>, sockets: &Sockets) -> Result<Self, Error> {
         match configured {
             Some(path) => {
                 // The path must be absolute. The control plane derives socket paths from it, and processes with a different current
                 // directory use those paths.
                 let path = std::path::absolute(path).map_err(Error::TempDir)?;
-                let lock = DataLock::acquire(&path)?;
+                let lock = sockets.take_or(format!("lock {}", path.display()), || DataLock::acquire(&path))?;
                 Ok(Self {
                     path,
                     _lock: lock,

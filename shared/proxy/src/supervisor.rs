@@ -5,13 +5,16 @@
 //! same as in kuma-dp. [`crate::drain`] decides when the drain is complete.
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 use ursa_runtime::error::Chain;
+use ursa_runtime::hot_restart::Outcome;
 use ursa_runtime::lease::within;
 use ursa_runtime::throttle::Throttle;
 use ursa_runtime::{CancellationToken, Readiness, ReadinessGuard, Tasks, heartbeat};
@@ -22,6 +25,7 @@ use crate::control_plane::{self, Bootstrap, BootstrapRequest, DrainRequest, With
 use crate::drain::{DrainWatch, Verdict};
 use crate::envoy::refusal::Refusals;
 use crate::envoy::{self, Exit, KillSwitch, Launch, LogFile, Process, leftover};
+use crate::hot_restart::{self, HotRestart};
 use crate::metrics::Metrics;
 use crate::readiness::Phase;
 use crate::token::Token;
@@ -74,6 +78,9 @@ pub enum Error {
     /// Envoy cannot be started.
     #[error(transparent)]
     Start(#[from] envoy::StartError),
+    /// This process must end during a hot restart.
+    #[error(transparent)]
+    HotRestart(#[from] hot_restart::Error),
     /// Envoy ended unexpectedly.
     #[error("Envoy ended by itself ({}) {}; its last log lines: {log}", exit_text(*exit), if *was_live { "after it was live" } else { "before it was live" })]
     Died { exit: Option<Exit>, was_live: bool, log: String },
@@ -111,6 +118,8 @@ pub struct Supervisor {
     pub readiness: Readiness,
     /// The metrics that the supervisor updates.
     pub metrics: Metrics,
+    /// Set if a new process may take over from this one.
+    pub hot_restart: Option<Arc<HotRestart>>,
 }
 
 impl Supervisor {
@@ -121,41 +130,75 @@ impl Supervisor {
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
         let not_ready = self.readiness.guard("envoy");
         Box::pin(async move {
-            let (launch, bootstrap) = match self.prepare(&cancel).await {
-                Err(Error::Bootstrap(control_plane::Error::Cancelled)) => return Ok(()),
-                prepared => prepared?,
-            };
-            let log = launch.log.clone();
-            let admin = Admin::new(bootstrap.admin);
-            let began = Instant::now();
-            let mut process = Process::start(&self.tasks, launch, self.switch.clone()).await?;
-            info!(pid = process.pid(), log = %log.path().display(), admin = %admin.address(), "Envoy started");
-            self.phase.send_replace(Phase::Running(admin.clone()));
+            let ended = Box::pin(self.supervise(not_ready, &cancel)).await;
+            if let (Some(hot), Err(error)) = (&self.hot_restart, &ended) {
+                hot.report(&match error {
+                    Error::HotRestart(hot_restart::Error::Impossible(why)) => Outcome::Impossible(why.clone()),
+                    _ => Outcome::Failed(Chain(error).to_string()),
+                });
+            }
+            ended
+        })
+    }
 
-            let mut watch = Watch {
-                supervisor: &self,
-                admin: &admin,
-                log: &log,
-                began,
-                live: None,
-                not_ready: Some(not_ready),
-                warned: began,
-                refusals: Refusals::new(log.path()),
-                refused: None,
-                log_limit: Throttle::default(),
-            };
-            let was_live = watch.until(&mut process, &cancel).await?;
-            drop(watch);
+    async fn supervise(&self, not_ready: ReadinessGuard, cancel: &CancellationToken) -> Result<(), Error> {
+        let (launch, bootstrap) = match self.prepare(cancel).await {
+            Err(Error::Bootstrap(control_plane::Error::Cancelled)) => return Ok(()),
+            prepared => prepared?,
+        };
+        let log = launch.log.clone();
+        let admin = Admin::new(bootstrap.admin);
+        let began = Instant::now();
+        let mut process = Process::start(&self.tasks, launch, self.switch.clone()).await?;
+        info!(pid = process.pid(), log = %log.path().display(), admin = %admin.address(), "Envoy started");
 
+        let mut watch = Watch {
+            supervisor: self,
+            admin: &admin,
+            log: &log,
+            began,
+            live: None,
+            not_ready: Some(not_ready),
+            warned: began,
+            refusals: Refusals::new(log.path()),
+            refused: None,
+            log_limit: Throttle::default(),
+        };
+        let (was_live, replaced) = tokio::select! {
+            biased;
+            replaced = Box::pin(self.serve_until_replaced(&admin)) => (true, Some(replaced?)),
+            was_live = watch.until(&mut process, cancel) => (was_live?, None),
+        };
+        drop(watch);
+
+        if let Some((hot, successor)) = replaced {
+            tokio::select! {
+                biased;
+                exit = process.ended() => warn!(exit = exit_text(exit), "the Envoy from before the hot restart has ended"),
+                () = hot.keep_connections(&admin, successor, &self.config.drain, cancel) => {}
+            }
+        } else {
             self.phase.send_replace(Phase::Terminating);
             // Envoy may have become live, and accepted a request, since the last check.
             if was_live || admin.ready().await.is_ok_and(|state| state.live) {
                 Box::pin(self.drain(&mut process, &admin)).await;
             }
-            self.metrics.envoy_live.set(0);
-            self.stop(&mut process).await;
-            Ok(())
-        })
+        }
+        self.metrics.envoy_live.set(0);
+        self.stop(&mut process).await;
+        Ok(())
+    }
+
+    /// Publishes that Envoy runs, and waits until another process has taken over. Returns the channel to that process.
+    async fn serve_until_replaced(&self, admin: &Admin) -> Result<(&HotRestart, UnixStream), hot_restart::Error> {
+        if let Some(hot) = &self.hot_restart {
+            hot.take_over(admin).await?;
+        }
+        self.phase.send_replace(Phase::Running(admin.clone()));
+        match &self.hot_restart {
+            Some(hot) => Ok((hot, hot.serve(admin, &self.work_dir, &self.tasks).await?)),
+            None => std::future::pending().await,
+        }
     }
 
     /// Does everything that must happen before Envoy starts.
@@ -188,8 +231,17 @@ impl Supervisor {
             return Err(Error::SocketPath { path: path.clone() });
         }
         let (node, grace) = (format!("{mesh}.{proxy}"), self.config.drain.stop_grace);
-        // Stop an orphaned Envoy only now, so that it keeps serving until the new Envoy has a configuration.
-        leftover::end(&self.work_dir, &node, grace).await;
+        let epoch = match &self.hot_restart {
+            Some(hot) => Some(hot.prepare(&self.envoy, &self.work_dir, bootstrap.knows_hot_restarts).await?),
+            None => None,
+        };
+        match (self.hot_restart.as_ref().is_some_and(|hot| hot.is_successor()), &bootstrap.admin) {
+            // Stop an orphaned Envoy only now, so that it keeps serving until the new Envoy has a configuration.
+            (false, _) => leftover::end(&self.work_dir, &node, grace).await,
+            // Otherwise the old Envoy would answer that it is ready, until the new one has bound the path.
+            (true, AdminAddress::Unix(path)) => drop(std::fs::remove_file(path)),
+            (true, AdminAddress::Tcp(_)) => {}
+        }
         let path = self.work_dir.join(leftover::BOOTSTRAP);
         let write = |source| Error::Write {
             path: path.clone(),
@@ -203,7 +255,8 @@ impl Supervisor {
             path: log.path().to_owned(),
             source,
         })?;
-        Ok((self.launch(path, log, cpuset_threads, bootstrap.is_sidecar), bootstrap))
+        let launch = self.launch(path, log, cpuset_threads, bootstrap.is_sidecar);
+        Ok((Launch { epoch, ..launch }, bootstrap))
     }
 
     fn request(&self, envoy: control_plane::EnvoyVersion) -> BootstrapRequest {
@@ -232,6 +285,7 @@ impl Supervisor {
             concurrency: workers.and_then(NonZeroU32::new),
             cpuset_threads,
             guarded: self.guarded,
+            epoch: None,
         }
     }
 
@@ -331,7 +385,7 @@ impl Supervisor {
         }
     }
 
-    /// Stops Envoy with SIGTERM, then with SIGKILL.
+    /// Makes Envoy exit, and kills it if it does not.
     async fn stop(&self, process: &mut Process) {
         let grace = self.config.drain.stop_grace;
         process.terminate();

@@ -2,9 +2,10 @@
 //! trait that answers them.
 //!
 //! A zone control plane asks the proxy, or computes the answer itself. A global control plane forwards the question to the zone. Only
-//! [`HeldAction::Confirm`] changes traffic. Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
+//! [`HeldAction::Confirm`] and [`Question::Upgrade`] change anything that callers notice.
+//! Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
 
-use std::{fmt, future::Future, pin::Pin, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, str::FromStr, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,8 @@ use serde_json::Value;
 use ursa_model::{Kind, Labels, Resource, ResourceKey};
 use ursa_state::GlobalRevision;
 use ursa_traffic::{Query, Window, picture::Missing};
+
+use crate::upgrade::Order;
 
 /// Maximum size of an answer, in bytes. The configuration of an Envoy with 1,000 clusters and their endpoints takes about a third of this.
 pub const MAX_ANSWER: usize = 32 * 1024 * 1024;
@@ -65,6 +68,13 @@ pub enum Question {
     Checks { mesh: Option<String> },
     /// The tokens that the zone and its connected proxies use, as JSON: a list of `TokenInfo` of `ursa-api`.
     Tokens,
+    /// Gives an order to machines and workloads. The answer is their state, as JSON: a [`crate::upgrade::ZoneUpgrade`].
+    Upgrade {
+        mesh: String,
+        order: Order,
+        /// The units of each zone. If there are none, all zones list the units whose proxies are not up to date.
+        units: BTreeMap<String, Vec<String>>,
+    },
     /// The resources that the zone holds although the global control plane lacks them, as JSON: a `HeldResources` of `ursa-api`.
     Held {
         /// The zones to ask. If the list is empty, all zones are asked.
@@ -109,7 +119,13 @@ impl Question {
     pub fn is_survey(&self) -> bool {
         matches!(
             self,
-            Self::Plan { .. } | Self::Authorities { .. } | Self::InEffect { .. } | Self::Checks { .. } | Self::Tokens | Self::Held { .. }
+            Self::Plan { .. }
+                | Self::Authorities { .. }
+                | Self::InEffect { .. }
+                | Self::Checks { .. }
+                | Self::Tokens
+                | Self::Held { .. }
+                | Self::Upgrade { .. }
         )
     }
 
@@ -141,7 +157,7 @@ impl Question {
                 logger: Some(logger),
                 level,
             } => ("POST", format!("/logging?{logger}={level}")),
-            Self::Config { .. } | Self::Destinations | Self::Traffic(_) | Self::Tokens => return None,
+            Self::Config { .. } | Self::Destinations | Self::Traffic(_) | Self::Tokens | Self::Upgrade { .. } => return None,
             Self::Plan { .. } | Self::Authorities { .. } | Self::InEffect { .. } | Self::Checks { .. } | Self::Held { .. } => return None,
         };
         Some(EnvoyRequest {
@@ -160,6 +176,7 @@ impl Question {
             | Self::InEffect { .. }
             | Self::Checks { .. }
             | Self::Tokens
+            | Self::Upgrade { .. }
             | Self::Held { .. } => true,
             Self::Stats { json, .. } | Self::Clusters { json } => *json,
             Self::LogLevels | Self::SetLogLevel { .. } => false,

@@ -10,7 +10,7 @@
 //! All state is in the stored Rollout, so any node can show the [`Progress`], and a new leader can continue.
 //!
 //! CA rotations also proceed in steps, which wait for the zones' reports instead of calls: [`ca`]. The drain of a zone uses the same gates:
-//! [`drain`].
+//! [`drain`]. A rollout can also give proxies a new version: [`upgrade`].
 
 mod blind_spots;
 pub mod ca;
@@ -25,6 +25,7 @@ mod scope;
 pub mod start;
 mod steps;
 mod supervisor;
+pub mod upgrade;
 pub mod waves;
 
 pub use progress::{Calls, Progress};

@@ -19,7 +19,8 @@ use crate::{
     sample::seconds,
     scope::Exposure,
     supervisor::gates,
-    waves::{describe, some_of},
+    upgrade::describe,
+    waves::some_of,
 };
 
 /// Maximum number of detected problems that a progress report shows.
@@ -37,6 +38,12 @@ pub struct Progress {
     /// The newest wave that has begun. The first is 1.
     pub wave: usize,
     pub waves: Vec<String>,
+    /// Whether the rollout gives proxies a new version. If it is stopped, only its last wave goes back.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_upgrade: bool,
+    /// Whether machines are still returning to their previous version.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub going_back: bool,
     /// Describes the last step and its reason. `since` and `revision` are the time and the revision of that step.
     pub message: String,
     pub since: String,
@@ -81,7 +88,9 @@ impl Progress {
             phase: status.phase,
             summary: status.message.clone(),
             wave: status.wave,
-            waves: spec.waves.iter().map(describe).collect(),
+            waves: (1..=spec.waves.len()).map(|wave| describe(&spec, wave)).collect(),
+            is_upgrade: spec.is_upgrade(),
+            going_back: status.going_back,
             since: stored.modified.rfc3339(),
             revision: stored.mod_revision,
             seconds_left: status
@@ -94,7 +103,8 @@ impl Progress {
         if let Some(zones) = zones {
             progress.calls = Some(Calls::of(&rollout, catalog, zones, now).await);
         }
-        if progress.phase == Phase::Running {
+        let is_switching = progress.is_upgrade && progress.seconds_left.is_none();
+        if progress.phase == Phase::Running && !is_switching {
             if progress.seconds_left.is_none() {
                 progress.waiting_for = rollout.waiting_for(catalog);
                 if let Some(zones) = zones.filter(|_| progress.waiting_for.is_empty()) {

@@ -21,10 +21,8 @@ use ursa_model::{
         dataplane_insight::DataplaneInsight,
         mesh_multi_zone_service::MeshMultiZoneService,
         mesh_service::{MeshService, is_behind},
-        rollout::percent_in,
     },
     labels, service_labels,
-    share::Share,
 };
 use ursa_policy::{name_of_outbound, select::has_labels};
 use ursa_questions::in_effect::Lagging;
@@ -137,6 +135,16 @@ struct Targets {
 }
 
 impl Targets {
+    /// Selects all calls of all proxies.
+    fn all() -> Self {
+        Self {
+            outbound: [Labels::new()].into(),
+            inbound: [Labels::new()].into(),
+            called: BTreeSet::new(),
+            calls_all: true,
+        }
+    }
+
     fn add(&mut self, resource: &Resource) {
         let (kind, spec) = (resource.kind(), &resource.spec);
         let target = spec.get("targetRef").and_then(|target| TargetRef::deserialize(target).ok());
@@ -239,7 +247,11 @@ impl Scope {
 
     pub(crate) fn in_wave(rollout: &Active, wave: usize, catalog: &Catalog) -> Self {
         let mesh = rollout.resource.mesh();
-        let mut targets = Targets::default();
+        let mut targets = if rollout.spec.is_upgrade() {
+            Targets::all()
+        } else {
+            Targets::default()
+        };
         rollout
             .keys()
             .filter_map(|key| catalog.get(&key).cloned())
@@ -261,7 +273,7 @@ impl Scope {
             .any(|kind| !catalog.list_in(*kind, mesh).is_empty());
         for dataplane in catalog.list_in(Kind::Dataplane, mesh) {
             let zone = dataplane.zone().unwrap_or_default();
-            let has = |wave| Share::In(percent_in(rollout.spec.first_waves(wave), zone)).contains(&dataplane);
+            let has = |wave| rollout.has_reached_in(wave, &dataplane);
             let exposure = match (has(wave.saturating_sub(1)), has(wave)) {
                 (true, _) => Exposure::Earlier,
                 (_, true) => Exposure::Now,

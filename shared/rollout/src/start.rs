@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp, Violations,
     duration::GoDuration,
-    kind::rollout::{Change, Gate, MAX_CHANGES, Phase, Rollout, RolloutStatus, can_change},
+    kind::rollout::{Change, Gate, MAX_CHANGES, Rollout, RolloutStatus, can_change},
     labels, name,
     share::WHOLE,
 };
@@ -68,27 +68,54 @@ pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp
     }
     let mut found = Violations::default();
     let changes = changes(&request.mesh, writes, catalog, &mut found);
-    let waves = waves::parse(&request.waves, &catalog.durable).unwrap_or_else(|why| {
-        found.add("waves", why.to_string());
-        Vec::new()
-    });
-    if waves.iter().any(|wave| wave.percent < WHOLE)
-        && let Some(change) = changes.iter().find(|change| change.kind.descriptor().policy.is_none())
+    let spec = Rollout {
+        changes,
+        ..spec(request, catalog, &mut found)
+    };
+    if spec.waves.iter().any(|wave| wave.percent < WHOLE)
+        && let Some(change) = spec.changes.iter().find(|change| change.kind.descriptor().policy.is_none())
     {
         found.add(
             "waves",
             format!("only policies can go to a share of the proxies, not a {}", change.kind),
         );
     }
+    let name = match spec.changes.first() {
+        Some(first) if request.name.is_empty() => first.name.clone(),
+        _ => request.name.clone(),
+    };
+    store(&request.mesh, &name, spec, found, catalog, now)
+}
+
+/// Returns a rollout with the waves and gates of `request`, which changes nothing yet. Adds problems to `found`.
+pub(crate) fn spec(request: &Request, catalog: &Catalog, found: &mut Violations) -> Rollout {
+    let waves = waves::parse(&request.waves, &catalog.durable).unwrap_or_else(|why| {
+        found.add("waves", why.to_string());
+        Vec::new()
+    });
     if !(SHORTEST_BAKE..=LONGEST_BAKE).contains(&request.bake) {
         found.add("bake", "must be from 5s to 12h");
     }
-    let name = match changes.first() {
-        Some(first) if request.name.is_empty() => &first.name,
-        _ => &request.name,
-    };
+    Rollout {
+        waves,
+        bake: GoDuration(request.bake),
+        min_calls: request.min_calls,
+        ignore: request.ignore.clone(),
+        ..Rollout::default()
+    }
+}
+
+/// Returns the rollout in its first wave, and the ops that store it. Fails if `found` has problems.
+pub(crate) fn store(
+    mesh: &str,
+    name: &str,
+    spec: Rollout,
+    mut found: Violations,
+    catalog: &Catalog,
+    now: Timestamp,
+) -> Result<(Active, Vec<Op>), Error> {
     let key = name::check_resource_name(name).map_err(|why| why.to_string());
-    let key = key.and_then(|()| ResourceKey::new(Kind::Rollout, &request.mesh, name).map_err(|why| why.to_string()));
+    let key = key.and_then(|()| ResourceKey::new(Kind::Rollout, mesh, name).map_err(|why| why.to_string()));
     let key = match key {
         Ok(key) if found.is_empty() => key,
         Err(why) if !name.is_empty() => {
@@ -97,13 +124,6 @@ pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp
         }
         _ => return Err(Error::Invalid(found)),
     };
-    let spec = Rollout {
-        changes,
-        waves,
-        bake: GoDuration(request.bake),
-        min_calls: request.min_calls,
-        ignore: request.ignore.clone(),
-    };
     let labels = labels::computed(labels::Site::Global, Kind::Rollout, key.mesh(), key.name(), Labels::new(), None);
     let mut rollout = Active {
         resource: Arc::new(Resource::unstored(key, labels, serde_json::to_value(&spec).unwrap_or_default())),
@@ -111,7 +131,7 @@ pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp
         status: RolloutStatus::default(),
     };
     check_others(&rollout, catalog).map_err(Error::Conflict)?;
-    rollout.status = rollout.begin_wave(1, "", catalog, now);
+    rollout.status = rollout.begin_wave(rollout.spec.upgrade_after(0).unwrap_or(1), "", catalog, now);
     let mut ops = make_room(&rollout.resource.key, catalog);
     ops.push(rollout.put(&rollout.status, Expect::Absent));
     Ok((rollout, ops))
@@ -190,10 +210,8 @@ fn check_others(new: &Active, catalog: &Catalog) -> Result<(), String> {
 /// Returns the ops that delete ended rollouts: the one that has the same name as `new`, and the oldest ones beyond `KEPT`.
 fn make_room(new: &ResourceKey, catalog: &Catalog) -> Vec<Op> {
     let has_ended = |stored: &&Arc<Resource>| {
-        !stored
-            .status::<RolloutStatus>()
-            .map_or(Phase::default(), |status| status.phase)
-            .is_active()
+        let status = stored.status::<RolloutStatus>().unwrap_or_default();
+        !status.phase.is_active() && !status.going_back
     };
     let mut ended: Vec<_> = catalog.durable.list_in(Kind::Rollout, new.mesh()).filter(has_ended).collect();
     ended.sort_by_key(|stored| std::cmp::Reverse(stored.mod_revision));

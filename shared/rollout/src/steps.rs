@@ -12,13 +12,18 @@ use ursa_model::{
         zone_insight::ZoneInsight,
     },
 };
+use ursa_questions::upgrade::is_machine;
 use ursa_state::{Catalog, Expect, Op, Put, View};
 
 use crate::{
     Scope,
     proxies::{MAX_REFUSING, Proxies},
-    waves,
+    upgrade,
 };
+
+/// The end of the message of an upgrade that was stopped in a wave with Kubernetes workloads.
+const PODS_STAY: &str =
+    ". New Pods still get the new sidecar: set `dataPlane.image` of the zone's chart back, and upgrade the proxies again";
 
 /// A running or paused rollout.
 #[derive(Clone, Debug)]
@@ -33,6 +38,8 @@ pub struct Active {
 pub enum Step {
     /// The proxies of the current wave run the changes, so the bake time (the monitoring period) begins.
     Watch,
+    /// Only the message changes: it says how far the wave has come.
+    Report(String),
     Pause(String),
     /// The bake time of the wave begins again.
     Resume(String),
@@ -79,7 +86,15 @@ impl Active {
 
     /// Whether a wave that has begun gives the changes to this proxy.
     pub fn has_reached(&self, dataplane: &Resource) -> bool {
-        let waves = self.spec.first_waves(self.status.wave);
+        self.has_reached_in(self.status.wave, dataplane)
+    }
+
+    /// Whether this wave or an earlier one gives the changes to this proxy.
+    pub(crate) fn has_reached_in(&self, wave: usize, dataplane: &Resource) -> bool {
+        if self.spec.is_upgrade() {
+            return upgrade::wave_of(&self.spec, dataplane).is_some_and(|own| own <= wave);
+        }
+        let waves = self.spec.first_waves(wave);
         ursa_model::share::Share::In(percent_in(waves, dataplane.zone().unwrap_or_default())).contains(dataplane)
     }
 
@@ -139,6 +154,28 @@ impl Active {
         };
         let (wave, waves) = (self.status.wave, self.spec.waves.len());
         let status = match step {
+            Step::Watch if self.spec.is_upgrade() => RolloutStatus {
+                watched_since: Some(now.rfc3339()),
+                ..with(
+                    Phase::Running,
+                    format!("wave {wave} of {waves} runs the new version, and its calls are watched"),
+                )
+            },
+            Step::Report(how) => with(Phase::Running, format!("wave {wave} of {waves}: {how}")),
+            Step::Commit(why) if self.spec.is_upgrade() => with(Phase::Succeeded, format!("the upgrade has passed its last wave: {why}")),
+            Step::RollBack(why) | Step::Abort(why) if self.spec.is_upgrade() => {
+                let phase = if matches!(step, Step::Abort(_)) {
+                    Phase::Aborted
+                } else {
+                    Phase::TakenBack
+                };
+                let has = |machines: bool| upgrade::units_in(&self.spec, wave).any(|(_, unit)| is_machine(unit) == machines);
+                let pods = if has(false) { PODS_STAY } else { "" };
+                RolloutStatus {
+                    going_back: has(true),
+                    ..with(phase, format!("stopped in wave {wave} of {waves}: {why}{pods}"))
+                }
+            }
             Step::Watch => RolloutStatus {
                 watched_since: Some(now.rfc3339()),
                 ..self.status.clone()
@@ -166,13 +203,16 @@ impl Active {
     /// Returns the number of the next wave that changes proxies in at least one zone. The final wave, `rest`, is skipped if earlier waves
     /// have covered all zones.
     fn next_wave(&self, view: &View) -> Option<usize> {
+        if self.spec.is_upgrade() {
+            return self.spec.upgrade_after(self.status.wave);
+        }
         (self.status.wave + 1..=self.spec.waves.len()).find(|wave| view.list(Kind::Zone).any(|zone| self.reaches(*wave, zone.name())))
     }
 
     pub(crate) fn begin_wave(&self, wave: usize, why: &str, catalog: &Catalog, now: Timestamp) -> RolloutStatus {
         let proxies = Proxies::of(&Scope::in_wave(self, wave, catalog), catalog);
         let refusing = proxies.refusing.iter().take(MAX_REFUSING);
-        let zones = self.spec.first_waves(wave).last().map(waves::describe).unwrap_or_default();
+        let zones = upgrade::describe(&self.spec, wave);
         let why = if why.is_empty() { String::new() } else { format!(": {why}") };
         RolloutStatus {
             phase: Phase::Running,
@@ -183,6 +223,7 @@ impl Active {
             proxies: proxies.connected,
             rejections: proxies.rejections(),
             refusing: refusing.map(|one| (one.proxy.name().to_owned(), one.refusals.clone())).collect(),
+            going_back: false,
         }
     }
 

@@ -22,6 +22,7 @@ use crate::{
     gates::{Comparison, Finding},
     proxies::Proxies,
     sample::{REPORTS_WITHIN, seconds},
+    upgrade::Orders,
     waves::some_of,
 };
 
@@ -93,6 +94,8 @@ pub struct Supervisor {
     confirm_from: Option<Timestamp>,
     /// The time by which a brief latency spike should be over: [`STALL`] seconds after slow calls were first seen.
     stall_end: Option<Timestamp>,
+    /// In an upgrade of proxies: how far the machines and workloads of the wave have come.
+    orders: Orders,
 }
 
 /// The inputs of one check.
@@ -162,9 +165,15 @@ impl Supervisor {
         self.last_look = now;
         let mut scope = Scope::of(rollout, catalog);
         let proxies = Proxies::of(&scope, catalog);
-        let waiting = if is_delivering { rollout.waiting_for(catalog) } else { Vec::new() };
+        let is_upgrade = rollout.spec.is_upgrade();
+        let waiting = if is_delivering && !is_upgrade {
+            rollout.waiting_for(catalog)
+        } else {
+            Vec::new()
+        };
         let has_refusals = proxies.newly_refusing(&rollout.status).next().is_some();
-        let mut effect = match (is_delivering && waiting.is_empty()) || overdue.is_some() || has_refusals {
+        // An upgrade changes no resource, so every new refusal counts against it.
+        let mut effect = match !is_upgrade && ((is_delivering && waiting.is_empty()) || overdue.is_some() || has_refusals) {
             true => Box::pin(Effect::ask(self.revision, catalog, zones)).await,
             false => Effect::default(),
         };
@@ -184,10 +193,26 @@ impl Supervisor {
         if let Some(step) = refused.filter(|_| check.applies(Gate::Config)) {
             return Some(step);
         }
+        if is_delivering && is_upgrade {
+            return Box::pin(self.upgrade(&check, &mut scope)).await;
+        }
         if is_delivering && let Some(step) = self.deliver(&check, &scope, &waiting) {
             return Some(step);
         }
         self.judge(&check, &mut scope, overdue).await
+    }
+
+    /// Upgrades more proxies of the wave, unless calls have got worse. Begins the bake time once all run the new version.
+    async fn upgrade(&mut self, check: &Check<'_>, scope: &mut Scope) -> Option<Step> {
+        if let Some(step) = self.judge(check, scope, None).await {
+            return Some(step);
+        }
+        let step = self.orders.upgrade(check.rollout, check.zones, check.now).await?;
+        if step == Step::Watch {
+            self.in_effect_since.get_or_insert(check.now);
+            self.watched_since = Some(check.now);
+        }
+        Some(step)
     }
 
     /// Begins the bake time once the proxies of the wave run the changes. `waiting` names the zones that have not stored them yet. A new
@@ -243,7 +268,8 @@ impl Supervisor {
             return Some(Step::RollBack(finding.text.clone()));
         }
         let watched_since = rollout.status.watched_since().filter(|_| rollout.status.phase == Phase::Running);
-        if scope.is_empty_wave() && findings.is_empty() && watched_since.is_some_and(|since| seconds(since, now) >= PROXIES_KNOWN) {
+        let is_empty = scope.is_empty_wave() && !rollout.spec.is_upgrade();
+        if is_empty && findings.is_empty() && watched_since.is_some_and(|since| seconds(since, now) >= PROXIES_KNOWN) {
             return Some(Step::Advance(format!("wave {} changes no proxy", rollout.status.wave)));
         }
         let (overdue, bake) = (overdue?, rollout.spec.bake.0.as_secs());

@@ -31,6 +31,7 @@ pub mod document;
 pub mod error;
 pub mod fs;
 pub mod heartbeat;
+pub mod hot_restart;
 pub mod lease;
 pub mod lock;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! the pid, only as a hint for operators.
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -22,7 +23,20 @@ pub enum Error {
 /// Holds a data folder until dropped.
 #[derive(Debug)]
 pub struct DataLock {
-    _file: File,
+    file: File,
+}
+
+/// A process that gets this descriptor shares the lock: see flock(2).
+impl AsFd for DataLock {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
+}
+
+impl From<OwnedFd> for DataLock {
+    fn from(descriptor: OwnedFd) -> Self {
+        Self { file: descriptor.into() }
+    }
 }
 
 impl DataLock {
@@ -52,7 +66,7 @@ impl DataLock {
         file.set_len(0).map_err(error)?;
         file.rewind().map_err(error)?;
         writeln!(file, "{}", std::process::id()).map_err(error)?;
-        Ok(Self { _file: file })
+        Ok(Self { file })
     }
 }
 

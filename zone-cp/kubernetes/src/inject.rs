@@ -27,7 +27,7 @@ mod probes;
 pub(super) mod resources;
 
 pub(super) const SIDECAR: &str = "kuma-sidecar";
-const INIT: &str = "kuma-init";
+pub(super) const INIT: &str = "kuma-init";
 /// Annotation on Pods that have a sidecar.
 pub(super) const INJECTED: &str = "kuma.io/sidecar-injected";
 /// Annotation with the name of the Pod's zone, from which an application builds its own host name.

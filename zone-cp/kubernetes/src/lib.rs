@@ -20,6 +20,7 @@
 //! - [`export`] and [`multi_cluster`] implement ServiceExport and ServiceImport.
 //! - [`cert_manager`] asks cert-manager to sign the zone's CAs.
 //! - [`scale`] starts a Deployment that has no replicas.
+//! - [`restarts`] restarts workloads whose sidecars are outdated.
 //! - [`checks`] has the health checks of the cluster.
 //! - [`events`] posts warnings as Kubernetes events.
 //! - [`gateway_api`] has the types of the Gateway API.
@@ -56,6 +57,7 @@ mod pods;
 mod progress;
 mod protocols;
 mod reachable;
+mod restarts;
 mod routes;
 mod scale;
 mod service_routes;
@@ -80,6 +82,7 @@ use self::active::{Active, Candidate};
 pub use self::{
     cert_manager::{CertManager, SignError},
     config::Config,
+    restarts::Restarts,
     scale::Scaler,
 };
 
@@ -98,6 +101,7 @@ pub struct Cluster {
     client: Client,
     config: Config,
     active: Active,
+    restarts: Restarts,
 }
 
 impl Cluster {
@@ -118,6 +122,7 @@ impl Cluster {
             };
             authority::restore(&client, &config.namespace, tls_dir).await?;
             Ok(Ok(Self {
+                restarts: Restarts::new(&client, &config.sidecar_image),
                 client,
                 config: config.clone(),
                 active,
@@ -128,6 +133,10 @@ impl Cluster {
     /// Returns a client that requests certificates in the zone's namespace.
     pub fn cert_manager(&self) -> CertManager {
         CertManager::new(&self.client, &self.config.namespace)
+    }
+
+    pub fn restarts(&self) -> Restarts {
+        self.restarts.clone()
     }
 
     pub fn scaler(&self) -> Scaler {
@@ -166,7 +175,7 @@ impl Cluster {
             let own = |service: &str| format!("https://{service}.{}.svc:5678", self.config.namespace);
             let addresses = [own(&self.config.service), own(SERVICE)];
             let checks = checks::start(&self.client, &access, &self.config.namespace, host);
-            pods::start(&self.client, &access, place.clone(), &addresses, checks, host);
+            pods::start(&self.client, &access, place.clone(), &addresses, checks, self.restarts(), host);
             events::start(&self.client, place.clone(), self.config.service.clone(), host);
             service_routes::start(&self.client, &access, place.clone(), host);
             let address = own(if self.has_service().await { SERVICE } else { &self.config.service });

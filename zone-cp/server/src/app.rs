@@ -46,6 +46,7 @@ use crate::{
         traffic::{self as reports, Reports},
         zone_acks::OtherZones,
     },
+    hold::Hold,
     ingresses::{IngressMetrics, Prober, Reachability},
     inspection::Inspection,
     metrics::XdsMetrics,
@@ -53,7 +54,7 @@ use crate::{
     proxy_metrics::ProxyRevisions,
     quotas::RateLimiter,
     reconcile::Reconciler,
-    recovery::{self, Hold},
+    recovery,
     scale_from_zero::{Holds, Starter},
     signing::{signers, vault::Vault},
     standby,
@@ -195,14 +196,17 @@ async fn serve(
     host.tasks.spawn("ingress-probes", OnExit::Shutdown, |cancel| prober.run(cancel));
     let desk = AdminRequestBroker::default();
     let traffic = count_traffic(host, &zone, &config.traffic, world_views.clone())?;
-    let inspection = Arc::new(Inspection::new(
-        world_views.clone(),
-        host.plane.store.subscribe(),
-        connections.clone(),
-        desk.clone(),
-        traffic.clone(),
-        generator.clone(),
-    ));
+    let inspection = Arc::new(
+        Inspection::new(
+            world_views.clone(),
+            host.plane.store.subscribe(),
+            connections.clone(),
+            desk.clone(),
+            traffic.clone(),
+            generator.clone(),
+        )
+        .with_restarts(cluster.map(Cluster::restarts)),
+    );
     host.plane.answer_questions(inspection.clone());
 
     let shown = world_views.clone();

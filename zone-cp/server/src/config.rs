@@ -15,7 +15,7 @@ use ursa_runtime::{
 };
 use ursa_zone_kubernetes as kubernetes;
 
-use crate::{cli::Overrides, recovery, signing::vault, traffic};
+use crate::{cli::Overrides, derive::origin, signing::vault, traffic};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -109,7 +109,7 @@ impl NodeConfig for Config {
     }
 
     fn is_transient(resource: &Resource) -> bool {
-        recovery::is_transient(resource)
+        origin::is_transient(resource)
     }
 }
 

@@ -288,7 +288,7 @@ impl Connections {
         }
         let stream = self.0.next.fetch_add(1, Ordering::Relaxed);
         let state = Arc::new(StreamState {
-            serving: AtomicBool::new(new.warm),
+            serving: AtomicBool::new(new.warm || new.peer.is_successor()),
             stale: Stale::All.into(),
             ..StreamState::default()
         });

@@ -15,6 +15,7 @@ pub mod config;
 pub mod connections;
 pub mod derive;
 pub mod dp;
+pub mod hold;
 pub mod id_tokens;
 pub mod ingresses;
 pub mod inspection;

@@ -39,15 +39,15 @@ use ursa_sync::{
 use ursa_zone_world::{authority::Authority, world::World};
 
 use self::{kit::Kit, record::Record};
-use crate::{config::Config, standby};
+use crate::{
+    config::Config,
+    hold::{Hold, Phase},
+    standby,
+};
 
-mod hold;
 mod kit;
 mod record;
 
-pub use hold::Hold;
-pub(crate) use hold::{Phase, Ticket};
-pub(crate) use kit::is_transient;
 pub(crate) use record::expired_roots;
 
 /// All proxies count as reconnected when no further one has come for this long. Envoy tries to connect every two seconds.

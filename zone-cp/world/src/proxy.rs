@@ -84,6 +84,24 @@ impl ProxyProcess {
     pub fn is_same(&self, other: &Self) -> bool {
         self.instance.is_some() && self.instance == other.instance
     }
+
+    /// Splits the instance ID into that of the first process and the number of hot restarts since. After a hot restart, an ID is
+    /// `FIRST.NUMBER.RANDOM`.
+    fn generation(&self) -> Option<(&str, u32)> {
+        let mut parts = self.instance.as_deref()?.split('.');
+        Some((parts.next()?, parts.next().map_or(Some(0), |number| number.parse().ok())?))
+    }
+
+    /// Whether this process takes over from another one by a hot restart, so that the proxy serves without a break.
+    pub fn is_successor(&self) -> bool {
+        self.generation().is_some_and(|(_, restarts)| restarts > 0)
+    }
+
+    /// Whether this process has come from `other` by one or more hot restarts.
+    pub fn succeeds(&self, other: &Self) -> bool {
+        let both = self.generation().zip(other.generation());
+        both.is_some_and(|(own, other)| own.0 == other.0 && own.1 > other.1)
+    }
 }
 
 impl fmt::Display for ProxyProcess {

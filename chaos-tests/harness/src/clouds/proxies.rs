@@ -156,7 +156,7 @@ impl Clouds {
         let labels: Value = labels.map(|(key, value)| (key, json!(value))).collect();
         let dataplane = json!({"type": "Dataplane", "mesh": crate::MESH, "name": name, "labels": labels, "networking": networking});
         let mut command = self.command("dataplane");
-        command.args(["run", "--dataplane-file"]);
+        command.arg("run").args(&self.sidecar_flags).arg("--dataplane-file");
         command.arg(self.write(&format!("{name}.yaml"), &dataplane.to_string())?);
         self.start_proxy(zone, name, ip, json!({"workload": workload}), command).await
     }

@@ -34,6 +34,10 @@ rules:
   {{- if (.Values.scaleFromZero).enabled }}
   - { apiGroups: [apps], resources: [deployments/scale], verbs: [get, patch] }
   {{- end }}
+  {{- if (.Values.restartWorkloads).enabled }}
+  - { apiGroups: [apps], resources: [deployments, statefulsets, daemonsets], verbs: [get, patch] }
+  - { apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list] }
+  {{- end }}
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations, mutatingwebhookconfigurations]
     resourceNames: [{{ $name }}.{{ .Release.Namespace }}]

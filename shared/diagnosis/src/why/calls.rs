@@ -18,6 +18,11 @@ pub(crate) fn rollout_advice(rollout: &Active) -> String {
 /// Describes what a rollout changes, and its progress.
 pub(crate) fn describe_rollout(rollout: &Active) -> String {
     let changes = listed(rollout.spec.changes.iter().map(|change| format!("{} {}", change.kind, change.name)));
+    let changes = if rollout.spec.is_upgrade() {
+        "the version of proxies"
+    } else {
+        &changes
+    };
     format!(
         "Rollout {} is changing {changes}: {}",
         rollout.resource.name(),

@@ -34,6 +34,10 @@ pub struct Rollout {
     /// The health checks ("gates") to ignore. The rollout continues even if these checks fail.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ignore: BTreeSet<Gate>,
+    /// Set by `ursactl upgrade proxies`: for each zone, the machines and Kubernetes workloads whose proxies get a new version, each with
+    /// the number of its wave. Such a rollout changes no resources.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub upgrades: BTreeMap<String, BTreeMap<String, usize>>,
 }
 
 /// The desired state of one resource in the rollout's mesh.
@@ -131,6 +135,9 @@ pub struct RolloutStatus {
     /// most 200 are listed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub refusing: BTreeMap<String, Refusals>,
+    /// Whether an upgrade of proxies has been stopped, and the machines of its last wave are still returning to their previous version.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub going_back: bool,
 }
 
 /// How many configurations an Envoy has rejected on one connection to its control plane.
@@ -176,6 +183,21 @@ pub fn percent_in(waves: &[Wave], zone: &str) -> u8 {
 }
 
 impl Rollout {
+    /// Whether the rollout gives proxies a new version.
+    pub fn is_upgrade(&self) -> bool {
+        !self.upgrades.is_empty()
+    }
+
+    /// Returns the first wave after `wave` that upgrades any proxies.
+    pub fn upgrade_after(&self, wave: usize) -> Option<usize> {
+        self.upgrades
+            .values()
+            .flat_map(BTreeMap::values)
+            .copied()
+            .filter(|own| *own > wave)
+            .min()
+    }
+
     /// The first `count` waves.
     pub fn first_waves(&self, count: usize) -> &[Wave] {
         self.waves.get(..count).unwrap_or(&self.waves)

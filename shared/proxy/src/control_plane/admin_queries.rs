@@ -174,6 +174,9 @@ async fn ask(admin: &Admin, question: &AdminQuery) -> (StatusCode, Bytes) {
     let AdminQuery { method, path, limit, .. } = question;
     let refuse = |status, why: String| (status, Bytes::from(why));
     let (route, _) = path.split_once('?').unwrap_or((path, ""));
+    if let ("POST", Some((super::upgrades::ROUTE, order))) = (method.as_str(), path.split_once('?')) {
+        return super::upgrades::pass_on(order).await;
+    }
     let Some((method, _)) = ALLOWED.into_iter().find(|allowed| *allowed == (method.as_str(), route)) else {
         return refuse(
             StatusCode::FORBIDDEN,

@@ -28,6 +28,8 @@ pub struct Bootstrap {
     pub warnings: Vec<String>,
     /// Whether the proxy is the sidecar of one application, not a gateway, ingress or egress. Kuma's control plane does not report this.
     pub is_sidecar: bool,
+    /// Whether the control plane lets the proxy have two processes during a hot restart.
+    pub knows_hot_restarts: bool,
 }
 
 /// Why a 200 response of the control plane is not a valid bootstrap.
@@ -57,6 +59,8 @@ struct Answer {
     warnings: Vec<String>,
     #[serde(default)]
     is_sidecar: bool,
+    #[serde(default)]
+    knows_hot_restarts: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -141,6 +145,7 @@ impl Bootstrap {
         Ok(Self {
             warnings: answer.warnings,
             is_sidecar: answer.is_sidecar,
+            knows_hot_restarts: answer.knows_hot_restarts,
             ..bootstrap
         })
     }
@@ -167,6 +172,7 @@ impl Bootstrap {
             address,
             warnings: Vec::new(),
             is_sidecar: false,
+            knows_hot_restarts: false,
         })
     }
 }

@@ -12,6 +12,7 @@ mod names;
 mod request;
 mod traffic;
 mod transparent;
+mod upgrades;
 mod withdraw;
 
 pub use admin_queries::AdminRelay;

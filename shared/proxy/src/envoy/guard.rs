@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use nix::sys::prctl;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{Pid, getppid};
 
 /// Name of the hidden subcommand that sets the parent-death signal and then executes Envoy.
@@ -20,6 +20,9 @@ pub const GUARD_COMMAND: &str = "envoy-guard";
 /// Arguments of the hidden command.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Guarded {
+    /// Keep SIGTERM from Envoy.
+    #[arg(long)]
+    block_sigterm: bool,
     /// Process that Envoy belongs to.
     parent: i32,
     /// Envoy and its arguments.
@@ -38,6 +41,12 @@ pub fn run_guarded(guarded: &Guarded) -> std::io::Error {
     // Check that the parent is still alive. If it died before the parent-death signal was set, the kernel never sends that signal.
     if getppid() != Pid::from_raw(guarded.parent) {
         return std::io::Error::other("the process that Envoy belongs to is gone");
+    }
+    // A blocked signal stays blocked in the new program, and in all its threads: see sigprocmask(2).
+    if guarded.block_sigterm
+        && let Err(error) = SigSet::from(Signal::SIGTERM).thread_block()
+    {
+        return error.into();
     }
     Command::new(envoy).args(arguments).exec()
 }

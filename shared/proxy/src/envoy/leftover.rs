@@ -45,21 +45,39 @@ pub async fn end(work_dir: &Path, node: &str, grace: Duration) {
         .collect();
     for pid in found {
         warn!(%pid, "an Envoy of an earlier run of this proxy is still there and keeps its ports: ending it");
-        for signal in [Signal::SIGTERM, Signal::SIGKILL] {
-            match kill(pid, signal) {
-                Ok(()) => {}
-                Err(Errno::ESRCH) => break,
-                Err(error) => {
-                    warn!(%pid, %error, "it cannot be ended from here: end it as its user, with `kill {pid}`");
-                    break;
-                }
-            }
-            if within(grace, gone(pid)).await.is_ok() {
-                info!(%pid, %signal, "the leftover Envoy has exited");
-                break;
-            }
+        stop(pid, grace).await;
+    }
+}
+
+/// Stops the Envoy of a failed hot restart, if it has outlived its program.
+pub(crate) async fn end_epoch(work_dir: &Path, epoch: u32, grace: Duration) {
+    let found = running().filter(|(pid, folder)| folder == work_dir && epoch_of(*pid) == Some(epoch));
+    for (pid, _) in Vec::from_iter(found) {
+        stop(pid, grace).await;
+    }
+}
+
+async fn stop(pid: Pid, grace: Duration) {
+    let first = if epoch_of(pid).is_some() { Signal::SIGINT } else { Signal::SIGTERM };
+    for signal in [first, Signal::SIGKILL] {
+        match kill(pid, signal) {
+            Ok(()) => {}
+            Err(Errno::ESRCH) => return,
+            Err(error) => return warn!(%pid, %error, "it cannot be ended from here: end it as its user, with `kill {pid}`"),
+        }
+        if within(grace, gone(pid)).await.is_ok() {
+            return info!(%pid, %signal, "the leftover Envoy has exited");
         }
     }
+}
+
+/// Returns the `--restart-epoch` of an Envoy that takes part in hot restarts.
+fn epoch_of(pid: Pid) -> Option<u32> {
+    let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let mut arguments = arguments
+        .split(|byte| *byte == 0)
+        .skip_while(|argument| *argument != b"--restart-epoch");
+    str::from_utf8(arguments.nth(1)?).ok()?.parse().ok()
 }
 
 /// Returns when the process has ended.
@@ -96,7 +114,7 @@ fn folder_of(pid: Pid) -> Option<PathBuf> {
 fn folder_in(arguments: &[u8]) -> Option<PathBuf> {
     let arguments: Vec<&[u8]> = arguments.split(|byte| *byte == 0).collect();
     let bootstrap = arguments.windows(3).find_map(|three| match three {
-        [b"--config-path", path, b"--disable-hot-restart"] => Some(Path::new(OsStr::from_bytes(path))),
+        [b"--config-path", path, b"--disable-hot-restart" | b"--restart-epoch"] => Some(Path::new(OsStr::from_bytes(path))),
         _ => None,
     })?;
     let folder = bootstrap.parent()?;
@@ -187,6 +205,7 @@ mod tests {
             concurrency: None,
             cpuset_threads: false,
             guarded: false,
+            epoch: None,
         };
         let process = Command::new(program).args(launch.arguments()).spawn().unwrap();
         // The process exists a moment before its arguments are visible.

@@ -11,5 +11,5 @@ mod version;
 
 pub use guard::{GUARD_COMMAND, Guarded, run_guarded};
 pub use log::LogFile;
-pub use process::{Exit, KillSwitch, Launch, Process, StartError};
-pub use version::{VersionError, counts_its_cpus, find, version};
+pub use process::{Epoch, Exit, KillSwitch, Launch, Process, StartError};
+pub use version::{VersionError, counts_its_cpus, find, hot_restart_version, version};

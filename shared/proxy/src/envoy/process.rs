@@ -49,16 +49,45 @@ pub struct Launch {
     /// Whether to start Envoy through the `envoy-guard` subcommand, which makes the kernel kill Envoy when this program exits. This program
     /// must implement that subcommand.
     pub guarded: bool,
+    /// Set if Envoy takes part in hot restarts.
+    pub epoch: Option<Epoch>,
+}
+
+/// An Envoy's place in a series of hot restarts.
+///
+/// Envoy ends its predecessor after a fixed time, by making that send SIGTERM to itself. It aborts if the predecessor has exited before
+/// (`source/server/hot_restarting_{base,child,parent}.cc`). So the time is zero, SIGTERM is blocked, and this program decides when its
+/// Envoy ends. Such an Envoy outlives a killed program, so it needs a service manager that ends it.
+#[derive(Clone, Debug)]
+pub struct Epoch {
+    /// `--base-id`, which all Envoys of the series share.
+    pub base_id: u32,
+    /// `--restart-epoch`: the number of hot restarts so far.
+    pub number: u32,
+    /// `--socket-path`: the start of the paths at which the Envoys talk to each other.
+    pub sockets: PathBuf,
 }
 
 impl Launch {
     /// Envoy's arguments.
     pub fn arguments(&self) -> Vec<OsString> {
-        let mut arguments: Vec<OsString> = vec![
-            "--config-path".into(),
-            self.bootstrap.clone().into(),
-            // Hot restart would need a unique base id for each Envoy of the machine. Ursa does not use it: an upgrade replaces the process.
-            "--disable-hot-restart".into(),
+        let mut arguments: Vec<OsString> = vec!["--config-path".into(), self.bootstrap.clone().into()];
+        match &self.epoch {
+            None => arguments.push("--disable-hot-restart".into()),
+            Some(epoch) => arguments.extend([
+                "--restart-epoch".into(),
+                epoch.number.to_string().into(),
+                "--base-id".into(),
+                epoch.base_id.to_string().into(),
+                "--socket-path".into(),
+                epoch.sockets.clone().into(),
+                "--parent-shutdown-time-s".into(),
+                "0".into(),
+                // The zone counts the calls of each process from zero.
+                "--skip-hot-restart-parent-stats".into(),
+            ]),
+        }
+        arguments.extend([
             // Do not use Envoy's default strategy `gradual`. It closes connections over the whole drain time, so an old listener
             // configuration would stay in effect for a second or more after each change.
             "--drain-strategy".into(),
@@ -69,7 +98,7 @@ impl Launch {
             self.log_level.clone().into(),
             "--log-path".into(),
             self.log.path().into(),
-        ];
+        ]);
         if let Some(levels) = &self.component_log_level {
             arguments.extend(["--component-log-level".into(), levels.into()]);
         }
@@ -87,6 +116,7 @@ impl Launch {
             command
                 .arg0(GUARD_COMMAND)
                 .arg(GUARD_COMMAND)
+                .args(self.epoch.as_ref().map(|_| "--block-sigterm"))
                 .arg(std::process::id().to_string())
                 .arg("--")
                 .arg(&self.envoy);
@@ -182,6 +212,8 @@ impl KillSwitch {
 pub struct Process {
     pid: Pid,
     switch: KillSwitch,
+    /// The signal that makes Envoy exit.
+    stop: Signal,
     ended: watch::Receiver<Option<Exit>>,
 }
 
@@ -195,6 +227,7 @@ impl Process {
         let (started, start) = oneshot::channel();
         let (end, ended) = watch::channel(None);
         let envoy = launch.envoy.clone();
+        let stop = if launch.epoch.is_some() { Signal::SIGINT } else { Signal::SIGTERM };
         let of_thread = switch.clone();
         let watch = move |_| {
             let mut child = match launch.command().and_then(|mut command| command.spawn()) {
@@ -216,7 +249,7 @@ impl Process {
             .map_err(StartError::Thread)?;
         let pid = start.await.map_err(|_| StartError::Lost)?;
         let pid = pid.map_err(|source| StartError::Spawn { envoy, source })?;
-        Ok(Self { pid, switch, ended })
+        Ok(Self { pid, switch, stop, ended })
     }
 
     /// Envoy's process id.
@@ -224,9 +257,9 @@ impl Process {
         self.pid.as_raw()
     }
 
-    /// Sends SIGTERM. Envoy exits at once and closes its connections.
+    /// Makes Envoy exit at once, which closes its connections.
     pub fn terminate(&self) {
-        self.switch.signal(Signal::SIGTERM);
+        self.switch.signal(self.stop);
     }
 
     /// Sends SIGKILL.
@@ -262,6 +295,7 @@ mod tests {
             concurrency: NonZeroU32::new(2),
             cpuset_threads: true,
             guarded: false,
+            epoch: None,
         }
     }
 

@@ -44,7 +44,24 @@ pub fn find(configured: Option<&Path>, from_environment: Option<&Path>) -> PathB
 /// # Errors
 /// The binary cannot be run, or is not Envoy.
 pub async fn version(path: &Path) -> Result<EnvoyVersion, VersionError> {
-    let output = Command::new(path).arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
+    let printed = ask(path, "--version").await?;
+    parse(&printed).ok_or_else(|| VersionError::Format {
+        path: path.to_owned(),
+        printed: printed.trim().chars().take(200).collect(),
+    })
+}
+
+/// Asks the binary for the version of its hot restart protocol. Only Envoys with the same answer can hand over.
+///
+/// # Errors
+/// The binary cannot be run.
+pub async fn hot_restart_version(path: &Path) -> Result<String, VersionError> {
+    Ok(ask(path, "--hot-restart-version").await?.trim().chars().take(64).collect())
+}
+
+/// Runs the binary with one flag, and returns what it prints.
+async fn ask(path: &Path, flag: &str) -> Result<String, VersionError> {
+    let output = Command::new(path).arg(flag).stdin(Stdio::null()).kill_on_drop(true).output();
     let output = within(DEADLINE, output)
         .await
         .map_err(|_| VersionError::Timeout { path: path.to_owned() })?
@@ -52,11 +69,8 @@ pub async fn version(path: &Path) -> Result<EnvoyVersion, VersionError> {
             path: path.to_owned(),
             source,
         })?;
-    let printed = String::from_utf8_lossy(&output.stdout);
-    parse(&printed).ok_or_else(|| VersionError::Format {
-        path: path.to_owned(),
-        printed: printed.trim().chars().take(200).collect(),
-    })
+    // Envoy prints its `--hot-restart-version` to the standard error.
+    Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
 /// Whether this Envoy version starts one worker per usable CPU even without `--cpuset-threads`. Envoy 1.40 and later do, and log a warning

@@ -15,6 +15,7 @@ use tracing::{info, warn};
 use ursa_runtime::{CancellationToken, OnExit, SharedRegistry, Tasks};
 
 use crate::control_plane::{METRICS, NamesFeed};
+use crate::hot_restart::Sockets;
 use crate::readiness::Phase;
 
 mod collect;
@@ -40,6 +41,7 @@ pub struct MetricsContext {
     pub phases: watch::Receiver<Phase>,
     /// The working folder.
     pub folder: PathBuf,
+    pub sockets: Sockets,
     /// Whether inbound connections to the application are redirected to Envoy.
     pub redirected: bool,
 }
@@ -52,6 +54,7 @@ pub fn start(site: MetricsContext) {
         feed,
         phases,
         folder,
+        sockets,
         redirected,
     } = site;
     let pushes = Pushes::default();
@@ -68,10 +71,12 @@ pub fn start(site: MetricsContext) {
     let collector = Arc::new(Collector::new(settings, phases.clone(), registry, redirected));
     let (mesh, name) = feed.proxy();
     let (socket, service) = (serve::socket(&folder, mesh, name), name.to_owned());
-    match serve::listen(&socket) {
+    match sockets.unix(&socket) {
         Ok(listener) => {
             let (collector, owner) = (collector.clone(), tasks.clone());
-            tasks.spawn("metrics", OnExit::Shutdown, |cancel| serve::run(listener, collector, owner, cancel));
+            tasks.spawn("metrics", OnExit::Shutdown, |cancel| {
+                sockets.in_turn(cancel.clone(), serve::run(listener, collector, owner, cancel))
+            });
         }
         // The proxy keeps running without metrics.
         Err(error) => warn!(socket = %socket.display(), %error, "metrics for Prometheus cannot be served"),

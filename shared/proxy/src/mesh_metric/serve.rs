@@ -1,6 +1,5 @@
 //! Serves the metrics at a unix socket. Envoy accepts Prometheus' requests, with TLS if the policy requires it, and forwards them to this socket.
 use std::convert::Infallible;
-use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,14 +39,6 @@ pub fn socket(folder: &Path, mesh: &str, name: &str) -> PathBuf {
     let end = (0..=MAX_PATH.min(path.len())).rev().find(|end| path.is_char_boundary(*end));
     path.truncate(end.unwrap_or_default());
     (path + ".sock").into()
-}
-
-/// Binds the socket at `path`, after removing a stale one.
-pub fn listen(path: &Path) -> std::io::Result<UnixListener> {
-    if std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
-        std::fs::remove_file(path)?;
-    }
-    UnixListener::bind(path)
 }
 
 /// Serves scrape requests until `cancel`.

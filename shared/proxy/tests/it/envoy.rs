@@ -73,6 +73,7 @@ impl Proxy {
             phase,
             readiness: readiness.clone(),
             metrics: metrics.clone(),
+            hot_restart: None,
         };
         (
             Self {

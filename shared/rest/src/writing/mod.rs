@@ -13,6 +13,7 @@ pub(crate) mod rollback_plan;
 mod rollout_guard;
 mod rollouts;
 mod rules;
+mod upgrades;
 mod write;
 
 pub(crate) use write::{Write, WriteId, commit_with, propose_error, rejected};
@@ -27,6 +28,7 @@ pub(crate) fn routes(api: &crate::Api) -> Vec<crate::Route> {
         resource::routes(api),
         rollback::routes(),
         rollouts::routes(api),
+        upgrades::routes(api),
     ];
     all.into_iter().flatten().collect()
 }

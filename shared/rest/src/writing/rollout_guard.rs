@@ -18,6 +18,9 @@ pub(crate) fn require_all(call: &Call, stored: &Resource) -> Result<(), Error> {
         return Err(Error::read_only("this control plane takes no writes by its API"));
     }
     let spec: Rollout = stored.spec().unwrap_or_default();
+    if spec.is_upgrade() {
+        return call.require_admin("upgrades of proxies");
+    }
     for change in &spec.changes {
         if let Some(key) = change.key(stored.mesh()) {
             call.require_change(&key, change.spec.as_ref())?;

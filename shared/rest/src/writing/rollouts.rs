@@ -23,7 +23,7 @@ use crate::reading::{past, wait};
 use crate::routing::{Call, Input, Route};
 use crate::{Api, routes};
 
-const START: &str = "Could not start the rollout";
+pub(super) const START: &str = "Could not start the rollout";
 const FIND: &str = "Could not find the rollout";
 /// Maximum number of attempts for a user's action on a rollout, such as pause or abort. An attempt fails if the Raft leader advances the
 /// rollout at the same moment.
@@ -189,6 +189,7 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
         Action::Abort => Ok(Step::Abort(why("aborted"))),
         Action::Promote => match rollout.overtaken(&call.catalog.durable) {
             Some(why) => Err(why),
+            None if all && rollout.spec.is_upgrade() => Err("an upgrade of proxies cannot skip waves: promote each one".to_owned()),
             None if all => Ok(Step::Commit(why("promoted"))),
             None => Ok(Step::Advance(why("promoted"))),
         },
@@ -199,7 +200,7 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
 /// Commits `ops`, and responds with the rollout's name and status. If `ops` is an `Err`, the request has a conflict, which its own earlier
 /// attempt may have caused. This function then proposes an operation that cannot succeed. The store returns the earlier attempt's result if
 /// it knows the request id, and otherwise rejects the operation.
-async fn commit(
+pub(super) async fn commit(
     call: &Call,
     id: WriteId,
     key: &ResourceKey,

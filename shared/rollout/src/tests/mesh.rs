@@ -1,6 +1,6 @@
 //! A mesh of three zones on simulated time. In each zone, `web` calls `payments` and `search`.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Mutex, time::Duration};
 
 use futures::FutureExt;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -23,6 +23,7 @@ use ursa_traffic::{
     picture::Missing,
 };
 
+use super::upgrade::Machines;
 use crate::{Active, Step, Supervisor, start};
 
 pub(super) const ZONES: [&str; 3] = ["east", "west", "north"];
@@ -80,6 +81,7 @@ pub(super) struct Mesh {
     /// began.
     pub(super) hurt: f64,
     pub(super) all: f64,
+    pub(super) machines: Mutex<Machines>,
 }
 
 pub(super) fn key(kind: Kind, name: &str) -> ResourceKey {
@@ -183,6 +185,7 @@ impl Mesh {
             serving: None,
             hurt: 0.0,
             all: 0.0,
+            machines: Mutex::default(),
         };
         assert!(mesh.apply(vec![put(Kind::Mesh, "default", json!({}))]));
         for zone in ZONES {
@@ -413,8 +416,12 @@ impl Respondent for Mesh {
         unreachable!("rollouts ask no proxy")
     }
 
-    fn survey(&self, _: Question) -> question::Answers {
+    fn survey(&self, question: Question) -> question::Answers {
         let of_zone = |zone: &str| {
+            if let Question::Upgrade { order, units, .. } = &question {
+                let states = self.machines.lock().unwrap().answer(zone, *order, units.get(zone));
+                return (zone.to_owned(), Ok(serde_json::to_vec(&states).unwrap().into()));
+            }
             let lagging = if zone == "east" { self.lagging.clone() } else { Vec::new() };
             let is_mute = [&self.offline, &self.older, &self.silent].iter().any(|zones| zones.contains(zone));
             (zone.to_owned(), answer(zone, lagging).filter(|_| !is_mute).ok_or(NoAnswer::Busy))

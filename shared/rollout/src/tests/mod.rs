@@ -7,3 +7,4 @@ mod gates;
 mod mesh;
 mod start;
 mod steps;
+mod upgrade;

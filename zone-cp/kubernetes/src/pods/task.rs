@@ -25,6 +25,7 @@ use crate::{
     generated::{self, is_ours},
     inject::MESH,
     objects::Installation,
+    restarts::Restarts,
     watch::{Access, Update, Watch},
 };
 
@@ -37,7 +38,15 @@ const NOT_ENDED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 const NOT_OF_SELECTOR: &str = "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
 
 /// Starts the task that keeps Dataplanes and MeshServices in step with Pods and Services.
-pub(crate) fn start(client: &Client, access: &Access, place: Installation, addresses: &[String], checks: Checks, host: &Host) {
+pub(crate) fn start(
+    client: &Client,
+    access: &Access,
+    place: Installation,
+    addresses: &[String],
+    checks: Checks,
+    restarts: Restarts,
+    host: &Host,
+) {
     fn watch<K>(what: &str, api: Api<K>, labels: Option<&str>, access: &Access) -> Watch<K> {
         Watch {
             what: what.into(),
@@ -70,6 +79,7 @@ pub(crate) fn start(client: &Client, access: &Access, place: Installation, addre
             ..Cluster::default()
         },
         checks,
+        restarts,
         plane: host.plane.clone(),
         events: host.events.clone(),
         place,
@@ -86,6 +96,7 @@ pub(crate) fn start(client: &Client, access: &Access, place: Installation, addre
 struct Task {
     cluster: Cluster,
     checks: Checks,
+    restarts: Restarts,
     plane: Plane,
     events: Recorder,
     place: Installation,
@@ -135,7 +146,9 @@ impl Task {
     async fn reconcile(&mut self, view: &View) -> bool {
         for namespace in std::mem::take(&mut self.unchecked) {
             self.checks.note_pods(&namespace, of_namespace(&self.cluster.pods, &namespace));
+            self.restarts.note_pods(&namespace, of_namespace(&self.cluster.pods, &namespace));
         }
+        self.restarts.note_complete();
         let mut ops = Vec::new();
         for namespace in &self.stale {
             let wanted = self.cluster.wanted(namespace, view, &self.place);

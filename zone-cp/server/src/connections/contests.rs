@@ -66,14 +66,14 @@ impl Contests {
     }
 
     /// Checks whether a new process (`newcomer`) may replace the process that is connected under a proxy's name (`incumbent`). Returns the
-    /// recent replacements under that name, or `None` if both are the same process.
+    /// recent replacements under that name, or `None` if both are the same process, or the new one has taken over by a hot restart.
     fn contest(
         &mut self,
         proxy: &ProxyId,
         incumbent: &ProxyProcess,
         newcomer: &ProxyProcess,
     ) -> Result<Option<&mut Swaps>, Box<Contested>> {
-        if incumbent.is_same(newcomer) {
+        if incumbent.is_same(newcomer) || newcomer.succeeds(incumbent) {
             return Ok(None);
         }
         let now = Instant::now();

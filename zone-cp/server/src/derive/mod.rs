@@ -5,6 +5,7 @@
 pub mod addresses;
 pub mod called;
 pub mod external_sources;
+pub(crate) mod origin;
 pub(crate) mod pending;
 mod relayed;
 pub mod rotation;

@@ -36,7 +36,7 @@ use super::{
     insight::Insights,
     metadata,
 };
-use crate::{connections::Connections, metrics::XdsMetrics, recovery::Hold, traffic::Traffic};
+use crate::{connections::Connections, hold::Hold, metrics::XdsMetrics, traffic::Traffic};
 
 mod held;
 mod on_demand;
@@ -116,8 +116,12 @@ impl AdsServer {
         let (revocations, accepted) = (tokens.uses.revocations(), OffsetDateTime::now_utc());
         let admitted = tokio::select! {
             () = cancel.cancelled() => return Err(Status::unavailable("the zone control plane is stopping")),
+            () = responses.closed() => return Ok(()),
             // Boxed, because this large future would otherwise take memory for as long as the stream lasts.
             admitted = Box::pin(self.admit(&first, token.as_deref(), address)) => admitted,
+        };
+        let Some(admitted) = admitted.transpose() else {
+            return Err(Status::unavailable("the process that had replaced this one has gone"));
         };
         let admitted = admitted.and_then(|Admitted { proxy, meta, new }| {
             let registration = self.connections.register(proxy.clone(), new);
@@ -137,7 +141,6 @@ impl AdsServer {
         // request them from the control plane.
         let told_at = meta.files.filter(|_| meta.instance.is_none());
         let on_demand = meta.is_on_demand.then(OnDemand::default);
-        let stream = StreamTask::new(self, &proxy, responses, &registration, told_at, on_demand);
         self.metrics.connected(1);
         self.record_event(
             &proxy,
@@ -160,6 +163,8 @@ impl AdsServer {
             Some(held) => Box::pin(held.run(first, &mut requests, &cancel)).await,
             None => Ok(vec![first]),
         };
+        // Create the task only now, so that the time of a hold does not count as the proxy's lag.
+        let stream = StreamTask::new(self, &proxy, responses, &registration, told_at, on_demand);
         let result = match first {
             Ok(first) => tokio::select! {
                 result = stream.run(first, &mut requests, &cancel).instrument(span) => result,
@@ -209,8 +214,14 @@ impl AdsServer {
         }
     }
 
-    /// Authenticates the proxy and stores its Dataplane.
-    async fn admit(&self, first: &DeltaDiscoveryRequest, token: Option<&str>, address: Option<SocketAddr>) -> Result<Admitted, Status> {
+    /// Authenticates the proxy and stores its Dataplane. An Envoy that a hot restart has replaced waits here while its successor is
+    /// connected, and then gets `None`.
+    async fn admit(
+        &self,
+        first: &DeltaDiscoveryRequest,
+        token: Option<&str>,
+        address: Option<SocketAddr>,
+    ) -> Result<Option<Admitted>, Status> {
         let node = first
             .node
             .as_ref()
@@ -280,15 +291,22 @@ impl AdsServer {
             }
             registered.name_machine(claims.machine, new.given.is_some())?;
         }
+        let incumbent = self.connections.now().get(&proxy).cloned();
+        if let Some(successor) = incumbent.filter(|incumbent| incumbent.new.peer.succeeds(&new.peer)) {
+            drop(view);
+            successor.ended().await;
+            return Ok(None);
+        }
         self.connections
             .check(&proxy, &new.peer)
             .map_err(|e| Status::already_exists(e.to_string()))?;
         let before = stored.map(Phase::of);
         if new.given.is_some() {
+            let has_served = new.warm || new.peer.is_successor();
             let phase = match before {
                 // If Envoy reconnects without having restarted, keep its Dataplane's phase (Starting, Serving or Draining).
-                Some(before) if new.warm => before,
-                None if new.warm => Phase::Serving,
+                Some(before) if has_served => before,
+                None if has_served => Phase::Serving,
                 _ => Phase::Starting,
             };
             self.registrar.register(&registered, stored, phase).await?;
@@ -296,7 +314,7 @@ impl AdsServer {
             self.registrar.serve(stored, None).await?;
         }
         new.advertised.clone_from(&meta.advertised);
-        Ok(Admitted { proxy, meta, new })
+        Ok(Some(Admitted { proxy, meta, new }))
     }
 }
 

@@ -4,8 +4,9 @@
 //! The endpoint also runs the admission checks and reports why a proxy would be rejected. A rejection of the xDS stream would be visible
 //! only to Envoy, not to the operator.
 //!
-//! The response has two Ursa extensions, which kuma-dp ignores. `warnings` lists the proxy's settings that will not work. `isSidecar` marks
-//! a proxy that runs beside one application, so that its Envoy needs only two worker threads.
+//! The response has three Ursa extensions, which kuma-dp ignores. `warnings` lists the proxy's settings that will not work. `isSidecar` marks
+//! a proxy that runs beside one application, so that its Envoy needs only two worker threads. `knowsHotRestarts` says that a proxy may have
+//! two processes while one takes over from the other.
 
 use std::{collections::BTreeMap, iter, sync::Arc};
 
@@ -377,6 +378,7 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
             "metrics": {"aggregate": null},
         },
         "warnings": warnings,
+        "knowsHotRestarts": true,
         "isSidecar": registered.spec.networking.gateway.is_none() && !registered.spec.is_zone_proxy(),
     });
     Ok(([(header::CONTENT_TYPE, "application/json")], answer.to_string()).into_response())

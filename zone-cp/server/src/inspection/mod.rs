@@ -13,9 +13,13 @@ use ursa_model::{
     Resource,
     on_demand::{Loaded, LoadedService},
 };
-use ursa_questions::question::{self, Answer, MAX_QUESTIONS, NoAnswer, Question, Respondent};
+use ursa_questions::{
+    question::{self, Answer, MAX_QUESTIONS, NoAnswer, Question, Respondent},
+    upgrade::ZoneUpgrade,
+};
 use ursa_state::View;
 use ursa_traffic::Query;
+use ursa_zone_kubernetes::Restarts;
 use ursa_zone_world::{proxy::ProxyId, world::World};
 use ursa_zone_xds::Generator;
 
@@ -33,6 +37,7 @@ mod config;
 pub(crate) mod in_effect;
 mod plan;
 mod redact;
+mod upgrade;
 
 pub use config::without_keys;
 
@@ -52,6 +57,8 @@ pub struct Inspection {
     /// The CA for the listeners that expose Envoy's admin interface. It is created at the first admin request to a proxy that runs an
     /// unmodified `kuma-dp`.
     authority: Arc<Mutex<Option<Authority>>>,
+    /// Set if the zone runs in Kubernetes.
+    restarts: Option<Restarts>,
 }
 
 impl Inspection {
@@ -73,7 +80,13 @@ impl Inspection {
             places: Arc::new(Semaphore::new(MAX_QUESTIONS)),
             waiters: Arc::new(Semaphore::new(MAX_QUESTIONS / 2)),
             authority: Arc::default(),
+            restarts: None,
         }
+    }
+
+    /// Lets upgrades of proxies restart the workloads of a Kubernetes cluster.
+    pub fn with_restarts(self, restarts: Option<Restarts>) -> Self {
+        Self { restarts, ..self }
     }
 
     async fn answer(&self, proxy: &ProxyId, question: Question) -> Result<Bytes, NoAnswer> {
@@ -138,6 +151,14 @@ impl Inspection {
                 let place = self.waiters.try_acquire();
                 let wait = Duration::from_millis(if place.is_ok() { wait_ms } else { 0 });
                 serde_json::to_vec(&in_effect::answer(&world, &view, &self.connections, change, wait).await)
+            }
+            Question::Upgrade { mesh, order, units } => {
+                let zone = world.zone.to_string();
+                let wanted = (!units.is_empty()).then(|| units.get(&zone).map(Vec::as_slice).unwrap_or_default());
+                let units = Box::pin(upgrade::answer(self, &mesh, order, wanted))
+                    .await
+                    .map_err(NoAnswer::Unanswered)?;
+                serde_json::to_vec(&ZoneUpgrade { zone, units })
             }
             Question::Plan { changes } => {
                 let (place, generator) = (

@@ -8,13 +8,12 @@ use std::{collections::BTreeSet, sync::Arc};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_backend::keys;
-use ursa_model::{Kind, Labels, Origin, Resource, ResourceKey, Timestamp, labels::MANAGED_BY};
+use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp};
 use ursa_pki::Bundle;
 use ursa_state::{Expect, Op, Put, Revision, View};
 use ursa_sync::MAX_KIT_BYTES;
-use ursa_zone_world::phase;
 
-use crate::derive::{addresses, services};
+use crate::derive::origin::{is_own, is_transient};
 
 /// The end of the name of the Secret with a generated CA's certificate.
 const CERTIFICATE: &str = "-root-ca";
@@ -36,22 +35,6 @@ struct Item {
     spec: Value,
     status: Option<Value>,
     owner: Option<ResourceKey>,
-}
-
-/// Whether the zone makes this resource again when its proxies connect.
-pub(crate) fn is_transient(resource: &Resource) -> bool {
-    let is_generated = resource
-        .label(MANAGED_BY)
-        .is_some_and(|by| [services::MANAGED_BY, addresses::MANAGED_BY].contains(&by));
-    is_own(resource) && (is_generated || resource.kind() == Kind::Dataplane && phase::is_by_proxy(resource))
-}
-
-fn is_own(resource: &Resource) -> bool {
-    resource
-        .origin()
-        .map_or(!resource.kind().descriptor().flags.requested_by_zone(), |origin| {
-            origin == Origin::Zone
-        })
 }
 
 fn belongs(resource: &Resource) -> bool {

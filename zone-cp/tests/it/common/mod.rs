@@ -167,7 +167,7 @@ impl TestZone {
             connections: connections.clone(),
         };
         let ads = AdsServer {
-            hold: ursa_zone_cp::recovery::Hold::default(),
+            hold: Default::default(),
             registrar: registrar.clone(),
             worlds: world_views.clone(),
             connections: connections.clone(),

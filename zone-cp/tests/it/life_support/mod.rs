@@ -213,7 +213,7 @@ impl Life {
             traffic: traffic.clone(),
         };
         let ads = AdsServer {
-            hold: ursa_zone_cp::recovery::Hold::default(),
+            hold: Default::default(),
             registrar: registrar.clone(),
             worlds: world_views.clone(),
             connections: connections.clone(),
@@ -433,6 +433,7 @@ impl Life {
             feed: NamesFeed::new(client.clone(), MESH, &name, token.clone()),
             phases: phases.clone(),
             folder: work_dir.path().to_owned(),
+            sockets: Default::default(),
             redirected: false,
         });
         let questions = ursa_proxy::control_plane::AdminRelay::new(client.clone(), MESH, &name, token.clone(), &spec.instance);
@@ -451,6 +452,7 @@ impl Life {
             phase,
             readiness: readiness.clone(),
             metrics,
+            hot_restart: None,
         };
         let running = tokio::spawn(supervisor.run(cancel.clone()));
         let sidecar = Sidecar {

@@ -18,7 +18,7 @@ use ursa_zone_xds::{
 use super::AdsServer;
 use crate::{
     connections::Registration,
-    recovery::{Phase, Ticket},
+    hold::{Phase, Ticket},
 };
 
 /// Maximum number of requests that wait for the end of the hold. Envoy sends one for each type, and one for each service that it misses.

@@ -38,25 +38,25 @@ pub(crate) struct Ticket {
 }
 
 impl Hold {
-    pub(super) fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         *self.0.phase.borrow()
     }
 
-    pub(super) fn set(&self, phase: Phase) {
+    pub(crate) fn set(&self, phase: Phase) {
         self.0.phase.send_replace(phase);
     }
 
-    pub(super) async fn reaches(&self, is_wanted: fn(Phase) -> bool) {
+    pub(crate) async fn reaches(&self, is_wanted: fn(Phase) -> bool) {
         let _ = self.0.phase.subscribe().wait_for(|phase| is_wanted(*phase)).await.is_ok();
     }
 
     /// Waits until no further proxy has arrived for this long.
-    pub(super) async fn quiet(&self, time: Duration) {
+    pub(crate) async fn quiet(&self, time: Duration) {
         let mut arrived = self.0.arrived.subscribe();
         while within(time, arrived.changed()).await.is_ok() {}
     }
 
-    pub(super) async fn all_have_trust(&self) {
+    pub(crate) async fn all_have_trust(&self) {
         let _ = self.0.without_trust.subscribe().wait_for(|count| *count == 0).await.is_ok();
     }
 

@@ -1,0 +1,158 @@
+//! Upgrades of proxies. All proxies of a zone of the simulated mesh share one machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::FutureExt;
+use ursa_model::kind::rollout::Phase;
+use ursa_questions::{
+    survey::Survey,
+    upgrade::{Order, State, ZoneUpgrade},
+};
+use ursa_traffic::picture::Missing;
+
+use super::mesh::{Calls, Mesh, USUAL, ZONES, request};
+use crate::{
+    Step, Supervisor, start,
+    upgrade::{self, GoingBack, RollbackOrders},
+};
+
+const MACHINE: &str = "192.0.2.1";
+
+#[derive(Default)]
+pub(super) struct Machines {
+    /// The zones whose machine runs the new version.
+    upgraded: BTreeSet<String>,
+    /// The answer to an order to upgrade, if the machines do not follow it.
+    refusal: Option<State>,
+}
+
+impl Machines {
+    pub(super) fn answer(&mut self, zone: &str, order: Order, units: Option<&Vec<String>>) -> ZoneUpgrade {
+        let mut state = || match (order, &self.refusal) {
+            (Order::Upgrade(_), Some(refusal)) => refusal.clone(),
+            (Order::Upgrade(_), None) if self.upgraded.insert(zone.to_owned()) => State::Busy("switching".to_owned()),
+            (Order::GoBack(_), _) if self.upgraded.remove(zone) => State::Busy("going back".to_owned()),
+            _ => State::Done,
+        };
+        ZoneUpgrade {
+            zone: zone.to_owned(),
+            units: units.into_iter().flatten().map(|unit| (unit.clone(), state())).collect(),
+        }
+    }
+}
+
+fn outdated(zone: &str, units: impl IntoIterator<Item = String>) -> ZoneUpgrade {
+    ZoneUpgrade {
+        zone: zone.to_owned(),
+        units: units.into_iter().map(|unit| (unit, State::Outdated("2".to_owned()))).collect(),
+    }
+}
+
+fn all_outdated() -> Survey<ZoneUpgrade> {
+    let zones = ZONES.map(|zone| outdated(zone, [MACHINE.to_owned()])).into();
+    Survey {
+        zones,
+        missing: Vec::new(),
+    }
+}
+
+fn started(waves: &str) -> Mesh {
+    let mut mesh = Mesh::new(1, USUAL);
+    let (_, ops, _) = upgrade::start(&request(waves), &all_outdated(), &mesh.catalog(), mesh.now()).unwrap();
+    assert!(mesh.apply(ops));
+    mesh
+}
+
+fn upgraded(mesh: &Mesh) -> Vec<String> {
+    Vec::from_iter(mesh.machines.lock().unwrap().upgraded.iter().cloned())
+}
+
+/// Lets the machines of the stopped wave go back, and returns the rollout's last message.
+fn go_back(mesh: &mut Mesh) -> String {
+    let (rollout, mut seen) = (GoingBack::all(&mesh.catalog().durable).next().unwrap(), RollbackOrders::default());
+    let (_, op) = (0..5)
+        .find_map(|_| seen.next(&rollout, mesh, mesh.now()).now_or_never().unwrap())
+        .unwrap();
+    assert!(mesh.apply(vec![op]) && !mesh.status().going_back);
+    mesh.status().message
+}
+
+#[test]
+fn a_share_has_at_least_one_unit_and_what_is_left_out_is_named() {
+    let mesh = Mesh::new(1, USUAL);
+    let mut survey = all_outdated();
+    survey.zones[0] = outdated("east", (0..25).map(|n| format!("shop/web-{n}")));
+    survey.zones[1]
+        .units
+        .insert("192.0.2.9".to_owned(), State::Blocked("nothing is staged".to_owned()));
+    let plan = |waves, survey: &Survey<ZoneUpgrade>| upgrade::start(&request(waves), survey, &mesh.catalog(), mesh.now());
+    let (rollout, _, warnings) = plan("east,west 10%; east", &survey).unwrap();
+    let mut counts = BTreeMap::new();
+    for (zone, units) in &rollout.spec.upgrades {
+        units
+            .values()
+            .for_each(|wave| *counts.entry((*wave, zone.as_str())).or_insert(0) += 1);
+    }
+    assert_eq!(
+        Vec::from_iter(counts),
+        [((1, "east"), 3), ((1, "west"), 1), ((2, "east"), 22), ((3, "north"), 1)]
+    );
+    assert_eq!(warnings, ["192.0.2.9 in west is left out: nothing is staged"]);
+
+    survey.zones.remove(0);
+    assert_eq!(
+        plan("east; west", &survey).unwrap().0.status.wave,
+        2,
+        "the first wave has nothing to upgrade"
+    );
+    survey.missing.push(Missing {
+        zone: "east".to_owned(),
+        reason: "it is offline".to_owned(),
+    });
+    assert!(matches!(plan("east; west", &survey), Err(start::Error::Invalid(_))));
+    assert!(matches!(plan("west", &Survey::default()), Err(start::Error::Conflict(_))));
+}
+
+#[test]
+fn waves_follow_each_other_through_a_pause_and_a_change_of_leader() {
+    let mut mesh = started("east; west");
+    mesh.take(&Step::Pause("by hand".to_owned()));
+    mesh.pass(30);
+    assert_eq!(upgraded(&mesh), [""; 0]);
+    mesh.take(&Step::Resume("by hand".to_owned()));
+    mesh.pass(200);
+    mesh.supervisor = Supervisor::default();
+    mesh.pass(200);
+    assert_eq!(upgraded(&mesh), ["east"], "the new leader watches the wave again");
+    let second = upgrade::start(&request("west"), &all_outdated(), &mesh.catalog(), mesh.now());
+    assert!(matches!(second, Err(start::Error::Conflict(_))));
+    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+    assert_eq!(upgraded(&mesh), ["east", "north", "west"]);
+}
+
+#[test]
+fn a_wave_whose_calls_fail_goes_back_and_earlier_waves_stay() {
+    let mut mesh = started("east; west");
+    mesh.pass(10);
+    mesh.take(&Step::Advance("by hand".to_owned()));
+    mesh.changed = Calls { failed: 0.3, ..USUAL };
+    let status = mesh.finish();
+    assert_eq!((status.phase, status.wave), (Phase::TakenBack, 2), "{}", status.message);
+    assert_eq!(upgraded(&mesh), ["east", "west"]);
+    assert!(go_back(&mut mesh).ends_with("run their previous version"));
+    assert_eq!(upgraded(&mesh), ["east"]);
+}
+
+#[test]
+fn a_machine_that_fails_stops_the_rollout_and_one_that_cannot_switch_pauses_it() {
+    for (refusal, phase) in [
+        (State::Failed("no".to_owned()), Phase::TakenBack),
+        (State::Blocked("no".to_owned()), Phase::Paused),
+    ] {
+        let mut mesh = started("east; west");
+        mesh.machines.lock().unwrap().refusal = Some(refusal);
+        let status = mesh.finish();
+        assert_eq!((status.phase, status.wave), (phase, 1));
+        assert!(status.message.ends_with("192.0.2.1 in east: no"), "{}", status.message);
+    }
+}

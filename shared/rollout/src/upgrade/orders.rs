@@ -1,0 +1,192 @@
+//! Orders the units of one wave to upgrade or to go back, a few at a time, and follows their states.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use ursa_model::{
+    Kind, Resource, Timestamp,
+    kind::rollout::{Rollout, RolloutStatus},
+};
+use ursa_questions::{
+    question::{Question, Respondent},
+    survey::Survey,
+    upgrade::{Order, State, ZoneUpgrade, is_machine},
+};
+use ursa_state::{Expect, Op, View};
+
+use super::units_in;
+use crate::{Active, Step, sample::seconds, waves::some_of};
+
+/// Maximum number of units of one zone that are upgraded at the same time.
+const AT_ONCE: usize = 10;
+/// Maximum number of machines of one zone that go back at the same time. It is higher, because calls may be failing.
+const BACK_AT_ONCE: usize = 100;
+/// Seconds without progress after which a wave is stuck, if none of its units is switching.
+const BLOCKED_FOR: u64 = 120;
+/// Seconds without progress after which a wave is stuck in any case. Kubernetes gives a Deployment as long by default.
+const BUSY_FOR: u64 = 600;
+/// Minimum number of seconds between two stored reports of a wave's progress.
+const REPORT_EVERY: u64 = 10;
+
+/// A zone and one of its units.
+type Unit = (String, String);
+
+/// What the leader has seen of one wave's units.
+#[derive(Debug, Default)]
+pub(crate) struct Orders {
+    /// The last state of each unit that has an order and is not settled.
+    open: BTreeMap<Unit, State>,
+    /// The units that are done, or have failed.
+    settled: BTreeSet<Unit>,
+    /// A sentence about each unit that has failed.
+    failures: Vec<String>,
+    /// When a unit last made progress.
+    moved: Option<Timestamp>,
+}
+
+impl Orders {
+    /// Gives `order` to the next units. Returns whether all are settled.
+    async fn advance<'a>(
+        &mut self,
+        mesh: &str,
+        order: Order,
+        units: impl Iterator<Item = (&'a str, &'a str)>,
+        zones: &dyn Respondent,
+        now: Timestamp,
+    ) -> bool {
+        let most = if matches!(order, Order::GoBack(_)) { BACK_AT_ONCE } else { AT_ONCE };
+        let mut asked: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (zone, unit) in units
+            .map(|(zone, unit)| (zone.to_owned(), unit.to_owned()))
+            .filter(|unit| !self.settled.contains(unit))
+        {
+            let own = asked.entry(zone).or_default();
+            own.extend((own.len() < most).then_some(unit));
+        }
+        if asked.is_empty() {
+            return true;
+        }
+        let question = Question::Upgrade {
+            mesh: mesh.to_owned(),
+            order,
+            units: asked.clone(),
+        };
+        let survey: Survey<ZoneUpgrade> = Survey::ask(zones, question).await;
+        self.moved.get_or_insert(now);
+        for (zone, units) in asked {
+            let answer = survey.zones.iter().find(|answer| answer.zone == zone);
+            let missing = survey.missing.iter().find(|missing| missing.zone == zone);
+            let silence =
+                || State::Blocked(missing.map_or_else(|| "its zone does not answer".to_owned(), |missing| missing.reason.clone()));
+            for unit in units {
+                let state = answer.and_then(|answer| answer.units.get(&unit)).cloned().unwrap_or_else(silence);
+                self.note((zone.clone(), unit), state, now);
+            }
+        }
+        false
+    }
+
+    fn note(&mut self, unit: Unit, state: State, now: Timestamp) {
+        let before = self.open.remove(&unit);
+        // A workload that replaces its only Pod has none for a moment, and then looks done. So it must say that twice.
+        let is_done = state == State::Done && (is_machine(&unit.1) || before == Some(State::Done));
+        if is_done || (matches!(state, State::Busy(_)) && before.as_ref() != Some(&state)) {
+            self.moved = Some(now);
+        }
+        match state {
+            State::Failed(why) => self.failures.push(format!("{} in {}: {why}", unit.1, unit.0)),
+            _ if is_done => {}
+            state => return drop(self.open.insert(unit, state)),
+        }
+        self.settled.insert(unit);
+    }
+
+    /// Names the units that the wave waits for, and the state of the one that is furthest behind.
+    fn waiting(&self) -> Option<String> {
+        let open = Vec::from_iter(self.open.iter().filter_map(|((zone, unit), state)| match state {
+            State::Busy(how) => Some((1, format!("{unit} in {zone}"), how)),
+            State::Outdated(why) | State::Blocked(why) | State::Unstaged(why) => Some((0, format!("{unit} in {zone}"), why)),
+            State::Failed(_) | State::Done => None,
+        }));
+        let (_, name, why) = open.iter().min_by_key(|(rank, ..)| *rank)?;
+        Some(match open.len() {
+            1 => format!("{name}: {why}"),
+            _ => format!("{} ({name}: {why})", some_of(open.iter().map(|(_, name, _)| name.as_str()))),
+        })
+    }
+
+    /// Says what the wave waits for, if it has made no progress for too long.
+    fn stuck(&self, now: Timestamp) -> Option<String> {
+        let is_busy = self.open.values().any(|state| matches!(state, State::Busy(_)));
+        let limit = if is_busy { BUSY_FOR } else { BLOCKED_FOR };
+        let waiting = self.waiting().filter(|_| seconds(self.moved.unwrap_or(now), now) >= limit)?;
+        Some(format!("nothing has happened for {} minutes at {waiting}", limit / 60))
+    }
+
+    /// Upgrades the next units of the current wave, and returns the step that is due. That is [`Step::Watch`] once all are done.
+    pub(crate) async fn upgrade(&mut self, rollout: &Active, zones: &dyn Respondent, now: Timestamp) -> Option<Step> {
+        let Active { resource, spec, status } = rollout;
+        let order = Order::Upgrade(resource.created.0);
+        let is_settled = self.advance(resource.mesh(), order, units_in(spec, status.wave), zones, now).await;
+        if let Some(first) = self.failures.first() {
+            return Some(Step::RollBack(format!("the new version does not work at {first}")));
+        }
+        if is_settled {
+            return Some(Step::Watch);
+        }
+        if let Some(why) = self.stuck(now) {
+            self.moved = None;
+            return Some(Step::Pause(why));
+        }
+        let (done, all) = (self.settled.len(), units_in(spec, status.wave).count());
+        let report = format!("{done} of {all} are upgraded; waiting for {}", self.waiting()?);
+        (seconds(resource.modified, now) >= REPORT_EVERY && !status.message.ends_with(&report)).then_some(Step::Report(report))
+    }
+}
+
+/// An upgrade that was stopped, and whose last wave has machines that must go back.
+#[derive(Clone, Debug)]
+pub struct GoingBack(Active);
+
+impl GoingBack {
+    pub fn all(view: &View) -> impl Iterator<Item = Self> {
+        view.list(Kind::Rollout).filter_map(|resource| {
+            let status = resource.status::<RolloutStatus>().ok().filter(|status| status.going_back)?;
+            let (spec, resource) = (resource.spec::<Rollout>().ok()?, resource.clone());
+            Some(Self(Active { resource, spec, status }))
+        })
+    }
+
+    pub fn resource(&self) -> &Arc<Resource> {
+        &self.0.resource
+    }
+}
+
+/// Sends the machines of one stopped wave back to their previous version.
+#[derive(Debug, Default)]
+pub struct RollbackOrders(Orders);
+
+impl RollbackOrders {
+    /// Orders the next machines to go back. Once that is over, returns how it has ended, and the op that stores this.
+    pub async fn next(&mut self, GoingBack(rollout): &GoingBack, zones: &dyn Respondent, now: Timestamp) -> Option<(String, Op)> {
+        let Active { resource, spec, status } = rollout;
+        let machines = units_in(spec, status.wave).filter(|(_, unit)| is_machine(unit));
+        let is_settled = self
+            .0
+            .advance(resource.mesh(), Order::GoBack(resource.created.0), machines, zones, now)
+            .await;
+        let stuck = if is_settled { None } else { Some(self.0.stuck(now)?) };
+        let end = match self.0.failures.first().or(stuck.as_ref()) {
+            None => "The machines of this wave run their previous version".to_owned(),
+            Some(why) => format!("Not all machines of this wave have gone back ({why}): run `ursactl vm rollback` there"),
+        };
+        let status = RolloutStatus {
+            message: format!("{}. {end}", status.message),
+            going_back: false,
+            ..status.clone()
+        };
+        Some((end, rollout.put(&status, Expect::Version(resource.version))))
+    }
+}

@@ -1,0 +1,109 @@
+//! Passes the orders of an upgrade to the zone's machines and Kubernetes workloads, and collects their states.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::{FutureExt, StreamExt};
+use ursa_model::Kind;
+use ursa_questions::{
+    question::EnvoyRequest,
+    upgrade::{Order, State, is_machine, unit_of},
+};
+use ursa_runtime::lease::{Deadline, within};
+use ursa_zone_world::proxy::ProxyId;
+
+use super::Inspection;
+
+/// The admin path at which a sidecar passes an order on to its machine.
+const ROUTE: &str = "/ursa/upgrade";
+/// Maximum number of machines that are asked at once.
+const AT_ONCE: usize = 256;
+/// Time in which all units must answer a survey. The global control plane waits a little longer.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(9);
+/// Time in which all units must answer an order. It is short, because the rollout's gates wait meanwhile.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Returns the states of the `wanted` units. Without those, it lists all units that are not up to date.
+pub(super) async fn answer(
+    zone: &Inspection,
+    mesh: &str,
+    order: Order,
+    wanted: Option<&[String]>,
+) -> Result<BTreeMap<String, State>, String> {
+    let (order, timeout) = if wanted.is_some() {
+        (order, ORDER_TIMEOUT)
+    } else {
+        (Order::Look, SURVEY_TIMEOUT)
+    };
+    let deadline = Deadline::after(timeout);
+    let mut asked = Vec::new();
+    for (unit, sidecar) in machines(zone, mesh, wanted) {
+        asked.push(state_of(zone, sidecar, order, deadline).map(|state| (unit, state)).boxed());
+    }
+    let machines = futures::stream::iter(asked)
+        .buffer_unordered(AT_ONCE)
+        .collect::<BTreeMap<_, _>>()
+        .boxed();
+    let workloads = async {
+        let Some(restarts) = &zone.restarts else {
+            return Ok(BTreeMap::new());
+        };
+        let states = within(timeout, restarts.answer(mesh, order, wanted)).await;
+        states.map_err(|_| "the cluster's API does not answer".to_owned())?
+    };
+    let (mut states, workloads) = futures::future::join(machines, workloads).await;
+    states.extend(workloads?);
+    states.retain(|_, state| wanted.is_some() || *state != State::Done);
+    Ok(states)
+}
+
+/// Returns each wanted machine with a proxy that can be asked, or with the reason why it has none.
+fn machines(zone: &Inspection, mesh: &str, wanted: Option<&[String]>) -> BTreeMap<String, Result<ProxyId, &'static str>> {
+    const OFFLINE: &str = "none of its proxies is connected";
+    let (view, connected) = (zone.views.borrow().clone(), zone.connections.now());
+    let named = wanted.into_iter().flatten().filter(|unit| is_machine(unit));
+    let mut machines: BTreeMap<_, _> = named.map(|unit| (unit.clone(), Err(OFFLINE))).collect();
+    for dataplane in view.list_in(Kind::Dataplane, mesh) {
+        let (unit, proxy) = (unit_of(dataplane), ProxyId::new(mesh, dataplane.name()));
+        if !is_machine(&unit) || (wanted.is_some() && !machines.contains_key(&unit)) {
+            continue;
+        }
+        let best = machines.entry(unit).or_insert(Err(OFFLINE));
+        match connected.get(&proxy).map(|connection| connection.new.peer.instance.is_some()) {
+            Some(true) if best.is_err() => *best = Ok(proxy),
+            Some(false) if best.is_err() => *best = Err("it runs kuma-dp, which Ursa does not upgrade"),
+            _ => {}
+        }
+    }
+    machines
+}
+
+async fn state_of(zone: &Inspection, sidecar: Result<ProxyId, &'static str>, order: Order, deadline: Deadline) -> State {
+    let state = match sidecar {
+        Ok(proxy) => within(deadline.remaining(), ask(zone, &proxy, order)).await.ok(),
+        Err(why) => Some(State::Blocked(why.to_owned())),
+    };
+    state.unwrap_or_else(|| State::Blocked("its sidecar does not answer".to_owned()))
+}
+
+async fn ask(zone: &Inspection, proxy: &ProxyId, order: Order) -> State {
+    let request = EnvoyRequest {
+        method: "POST".to_owned(),
+        path: format!("{ROUTE}?{order}"),
+    };
+    let answer = match zone.desk.ask(proxy, request).await {
+        Ok(answer) => answer,
+        // A sidecar refuses the admin paths that it does not know.
+        Err(why) if why.to_string().contains(ROUTE) => {
+            return State::Blocked("its proxies are older than 0.5: run `ursactl vm upgrade` there".to_owned());
+        }
+        Err(why) => return State::Blocked(why.to_string()),
+    };
+    match (serde_json::from_slice(&answer), order) {
+        (Ok(State::Unstaged(version)), Order::Look) if version == env!("CARGO_PKG_VERSION") => State::Done,
+        (Ok(State::Unstaged(version)), _) => {
+            State::Blocked(format!("it runs {version}, and has no staged bundle: run `ursactl vm stage` there"))
+        }
+        (Ok(state), _) => state,
+        (Err(_), _) => State::Blocked("its installer gave no answer: see `journalctl -t ursa-upgrade` there".to_owned()),
+    }
+}
