@@ -25,7 +25,7 @@ static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C ta
 cluster_tests = built=$$($(CARGO) build --locked --test cluster --message-format json-render-diagnostics | \
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'); cp --remove-destination "$$built" $(TARGET)/debug/cluster-tests
 
-.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
+.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-upgrade test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 # A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
 help:
@@ -132,11 +132,13 @@ nightly-programs:
 	@$(MAKE) --no-print-directory test-install
 	@$(MAKE) --no-print-directory test-edge
 	@$(MAKE) --no-print-directory test-apps
+	@$(MAKE) --no-print-directory test-upgrade
 	@$(MAKE) --no-print-directory test-api-client
 
 nightly-clusters:
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=injection::nightly
+	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=nightly::upgrades
 	@KUBERNETES=1.30 DUAL_STACK=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=services::
 	@$(MAKE) --no-print-directory test-gateway-api
 	@$(MAKE) --no-print-directory test-gateway-api MESH=1
@@ -150,7 +152,7 @@ fuzz: basics ## fault: fuzz the parsers for a minute; failing inputs are in targ
 
 chaos_run = $(TARGET)/debug/chaos run --envoy "$(envoy_bin)" --out $(TARGET)/chaos $(if $(SEED),--seed $(SEED)) $(if $(SLACK),--slack $(SLACK))
 
-chaos: prerequisites envoy build ## fault: run the chaos scenarios, 20 minutes; report in target/chaos | SCENARIO=name ROUNDS=n SEED=n, or PROFILE=soak DURATION=2h
+chaos: prerequisites envoy build ## fault: run the chaos scenarios, 25 minutes; report in target/chaos | SCENARIO=name ROUNDS=n SEED=n, or PROFILE=soak DURATION=2h
 ifeq ($(PROFILE),soak)
 	@exec $(chaos_run) soak --duration $(or $(DURATION),1h)
 else
@@ -355,9 +357,23 @@ vm-bundle: envoy ## package: build the packages and the installer for virtual ma
 	$(CARGO) build --locked $(if $(filter debug,$(PROFILE)),,--release) --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	@$(if $(VERSION),VERSION="$(VERSION)") deploy/vm/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/vm "$(envoy_bin)"
 
+LAST_RELEASE := 8a81954
+machine_programs := --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
+
 test-vm: prerequisites envoy ## test: test the installer on Debian 12 and 13 machines that it starts and stops | SUITE=trixie tests only one
-	$(unless_given)$(CARGO) build --locked --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
+	$(unless_given)$(CARGO) build --locked $(machine_programs)
 	@deploy/test-bed/vms/all.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-vm
+
+test-upgrade: prerequisites envoy ## test: upgrade machines from the last release, go back, and roll out sidecars under calls; needs root | OLD=folder has that release's programs
+	@.ci/prerequisites apps
+	@deploy/test-bed/vms/build.sh bookworm
+	$(unless_given)$(CARGO) build --locked $(machine_programs)
+ifeq ($(OLD),)
+	@rm -rf $(TARGET)/last-release/source && mkdir -p $(TARGET)/last-release/source
+	git archive $(LAST_RELEASE) | tar -x -C $(TARGET)/last-release/source
+	cd $(TARGET)/last-release/source && CARGO_TARGET_DIR=.. $(CARGO) build --locked $(machine_programs)
+endif
+	@RELEASE=$(LAST_RELEASE) deploy/test-bed/vms/upgrade.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-upgrade $(or $(OLD),$(TARGET)/last-release/debug)
 
 demo-vm: prerequisites envoy ## demo: a mesh of two zones of virtual machines | CHECK=1 tests it instead
 	@deploy/test-bed/vms/build.sh $(SUITE)

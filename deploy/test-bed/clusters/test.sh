@@ -65,6 +65,7 @@ for n in "${clusters[@]}" "${clusters[@]/%/b}"; do
   "$HERE/in.sh" "$n" sh -c 'imported() { cat "$0/build"; ctr images ls | grep -o "^localhost/ursa.* sha256:[0-9a-f]*"; }
     imported | cmp -s - /run/ursa-images && exit
     for image in "$0"/*.tar; do ctr images import "$image" >/dev/null || exit; done
+    ctr images tag --force localhost/ursa-proxy:test localhost/ursa-proxy:next >/dev/null || exit
     imported >/run/ursa-images' "$out/images" &
   imports+=($!)
 done

@@ -158,7 +158,7 @@ for version in 1.1.0 1.2.0; do on "$zone" sh -c "cat >/root/$version.tar.gz" <"$
 on "$zone" sh -c 'ursactl vm upgrade /root/1.1.0.tar.gz >/dev/null 2>&1 & until dpkg-query -W ursa | grep -q 1.1.0; do sleep 0.1; done; kill -KILL $!'
 check "an upgrade that was interrupted is seen" "an upgrade was interrupted.*ursactl vm rollback.*exit 1" on "$zone" ursactl vm doctor
 check "and undone" "is undone: version 1.0.0 runs.*exit 0" on "$zone" ursactl vm rollback
-check "an upgrade waits for the lock of dpkg" "Waiting until another.*Version 1.1.0 runs.*exit 0" beside_apt "$zone" /var/lib/dpkg/lock-frontend on "$zone" ursactl vm upgrade /root/1.1.0.tar.gz
+check "an upgrade waits for the lock of dpkg" "Waiting until another.*Restarted ursa-sidecar@web.service hot.*Version 1.1.0 runs.*exit 0" beside_apt "$zone" /var/lib/dpkg/lock-frontend on "$zone" ursactl vm upgrade /root/1.1.0.tar.gz
 check "leaves the service in the mesh" "called by 127.0.0.6.*exit 0" comes through_sidecar "$zone" 8080
 check "a version that does not work is rolled back" "1.1.0 runs again.*exit 1" on "$zone" ursactl vm upgrade /root/1.2.0.tar.gz
 check "and the one before is online" "^1.1.0exit 0" bash -c "$(declare -f on version); HERE='$HERE' zone='$zone'; version"

@@ -42,6 +42,15 @@ for page in docs/start/install-global.md docs/start/install-vm-zone.md; do
 done
 check_at_rest on "$global" sh -c 'curl -sS -m 20 -k -H "authorization: Bearer $(cat /var/lib/ursa/global-cp/admin-user-token)" https://127.0.0.1:5682/_in-effect'
 
+# --- docs/operate/production-checklist.md -------------------------------------------------------------------------------
+
+check "the global control plane gets the settings for production" "A backup is made every 24 hours.*ursa-backup-key.*exit 0" on "$global" ursactl vm install --global --production --force
+check "so does a zone" "A backup is made every 24 hours.*exit 0" on "$zone" ursactl vm install --production --force
+check "they refuse anonymous reads" "^40[13]" on "$zone" curl -sk -o /dev/null -w '%{http_code}' https://127.0.0.1:5682/meshes
+check "the timer makes a backup when one is due, and the key opens it" "Mesh.*exit 0" on "$zone" sh -ec 'systemctl is-active ursa-backup.timer
+  rm /var/backups/ursa/*; systemctl start ursa-backup; /usr/lib/ursa/bin/zone-cp backup inspect /var/backups/ursa/* --identity /root/ursa-backup-key'
+check "the checklist still asks for more nodes, and for the other zone's settings" "west.*exit 1" on "$global" ursactl check --production
+
 # --- The global control plane -------------------------------------------------------------------------------------------
 
 ca=$(on "$global" cat /var/lib/ursa/global-cp/tls/ca.crt)
@@ -52,7 +61,7 @@ check "a machine is not a zone and the global" "is the zone east already.*exit 3
 for name in "$other" it-three; do
   unpack "$name" 1.0.0
   on "$global" ursactl vm invite-node "$(address "$name")" 2>"$out/invite.log" | give "$name"
-  check "$name joins it by a token" "is node [23] of the global control plane.*exit 0" install "$name"
+  check "$name joins it by a token" "is node [23] of the global control plane.*exit 0" install "$name" --production
 done
 check "all three have a vote" "exit 0" comes sh -c "'$HERE/in.sh' $other ursactl cluster status | grep -E '^3 +healthy +follower'"
 check "a zone learns of them" "$(address it-three):5685.*exit 0" on "$zone" ursactl vm renew

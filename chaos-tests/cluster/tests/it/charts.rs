@@ -49,3 +49,19 @@ async fn the_charts_name_the_namespace_of_each_object() {
         assert_eq!(others.next(), None, "{chart}: {namespaces}");
     }
 }
+
+#[tokio::test]
+#[ignore = "needs helm: make test-kubernetes"]
+async fn production_turns_anonymous_reads_off_and_needs_keys() {
+    let keys = &*format!("backup.recipients={{age1{}}},encryption.existingSecret=key", "q".repeat(58));
+    for (chart, values) in [("charts/ursa-zone", "controlPlane.zone=east"), ("charts/ursa-global", keys)] {
+        for is_on in [false, true] {
+            let objects = template(chart, &format!("--set production={is_on},{values}")).await;
+            let is_closed = objects.replace(['"', '\\', ' '], "").contains("anonymous_reads:false");
+            assert_eq!(is_closed, is_on, "{chart}");
+            assert_eq!(objects.contains("kind: CronJob"), is_on && values == keys, "{chart}");
+        }
+    }
+    let without_keys = Command::new("helm template ursa --set production=true").arg(deploy("charts/ursa-global"));
+    without_keys.refused("backup.recipients").await;
+}

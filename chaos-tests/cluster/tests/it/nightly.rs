@@ -1,2 +1,3 @@
 //! Tests that take minutes, or need a special cluster. `make nightly` runs them.
 mod two_nodes;
+mod upgrades;

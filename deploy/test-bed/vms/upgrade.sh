@@ -1,0 +1,162 @@
+#!/usr/bin/env bash
+# Installs the last release on machines, upgrades it by the manual's commands, goes back, and upgrades again. Then rolls out new sidecars under HTTP, gRPC and
+# PostgreSQL calls: none may fail, and a PostgreSQL session must stay open.
+#
+#   upgrade.sh PROGRAMS ENVOY OUT OLD        `make test-upgrade` calls it
+#
+# In:    OLD, the folder with the programs of the release; the history of Git, for its packaging. Needs what `.ci/prerequisites apps` installs.
+# Out and note: as for test.sh.
+# shellcheck disable=SC2016 # Other programs expand these texts.
+set -uo pipefail
+: "${LAN_NS:=vm-test}" "${LAN:=198.18.99}" "${RELEASE:?the commit of the last release}"
+# shellcheck source=deploy/test-bed/vms/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+[ $# = 4 ] || usage
+as_root "$@"
+mkdir -p "$3"
+new=$(realpath "$1") old=$(realpath "$4") BUNDLES=$(realpath "$3")/bundles source=$(realpath "$3")/source
+rm -rf "$BUNDLES" "$source"
+mkdir "$source"
+git -C "$HERE/../../.." archive "$RELEASE" .ci deploy LICENSE Cargo.toml | tar -x -C "$source" || exit
+KINDS=deb VERSION=1.0.0 "$source/deploy/vm/build.sh" "$old" "$BUNDLES" "$2" >/dev/null || exit
+PATH=$PATH:/usr/local/go/bin CGO_ENABLED=0 go -C "$HERE/../apps" build -buildvcs=false -o "$source/grpc" . || exit
+PATH=$PATH:$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -1)
+set -- "$old" "$2" "$3"
+zone=it-zone other=it-db client=it-client orders=it-orders
+more=("$client" "$orders") services=("$other" "$client" "$orders")
+# shellcheck source=deploy/test-bed/vms/checks.sh
+source "$HERE/checks.sh"
+: "${api:?}"
+
+ctl() { on lan "$new/ursactl" --address "$api" --ca-file "$out/global/tls/ca.crt" --token-file "$out/global/admin-user-token" "$@"; }
+# global_from PROGRAMS: restarts the global control plane with these programs.
+global_from() {
+  global_stop
+  programs=$1 global_start
+  comes has_mesh >/dev/null && comes online
+}
+# Not in `check`, whose subshell would lose the process.
+restart_global() { global_from "$1" >"$out/restart" 2>&1 || { cat "$out/restart"; exit 1; }; }
+send() { on "$1" sh -c "cat >/root/$2.tar.gz" <"$BUNDLES/ursa-$2-linux-amd64.tar.gz"; }
+version() { on "$1" dpkg-query -W -f '${Version} ' ursa; }
+versions() { version "$other" && version "$client" && version "$orders"; }
+# beside MACHINE COMMAND...: runs a program of this host in the machine's network.
+beside() { nsenter --net="/run/netns/vm-$1" "${@:2}"; }
+sql() { beside "$client" psql -XAt -v ON_ERROR_STOP=1 -h "$database" -U postgres "$@"; }
+calls_work() { by_name "$other" shop 8080 && on "$client" /root/grpc call orders.svc.mesh.local:9001 && sql -c 'select 1'; }
+start_calls() {
+  : >"$out/calls"
+  touch "$out/calling"
+  while [ -e "$out/calling" ]; do
+    if said=$(calls_work 2>&1); then echo ok; else echo "$(date +%T) $said"; fi
+  done >>"$out/calls" &
+  calling=$!
+  # A rollout compares with the calls before it.
+  comes awk 'END { exit NR < 50 }' "$out/calls"
+}
+# judge_calls WHAT
+judge_calls() {
+  rm "$out/calling"
+  wait "$calling"
+  check "$1" "^[0-9]+ calls.exit 0" awk '$0 != "ok" { print; failed = 1 } END { print NR " calls"; exit failed }' "$out/calls"
+}
+session_is_open() {
+  local lines
+  lines=$(wc -l <"$out/session")
+  comes awk -v lines="$lines" 'END { exit NR < lines + 2 }' "$out/session" && ! grep -v '^[0-9]*|$' "$out/session"
+}
+roll_out() { ctl upgrade proxies --rollout "east 10%; east" --bake 15s --min-calls 20 --ignore slow "$@"; }
+stage() {
+  local name
+  for name in "${services[@]}"; do send "$name" "$1" && on "$name" ursactl vm stage "/root/$1.tar.gz" || return; done
+}
+says() { ctl rollout status upgrade-proxies | grep -E "$1"; }
+
+# --- The last release ---------------------------------------------------------------------------------------------------
+
+enrol east | give "$zone"
+check "the last release makes a zone" "This machine is the zone east.*exit 0" install "$zone"
+ctl apply -f - >/dev/null <<'YAML'
+{type: MeshIdentity, name: identity, spec: {selector: {dataplane: {matchLabels: {}}},
+  provider: {type: Bundled, bundled: {insecureAllowSelfSigned: true, autogenerate: {enabled: true}}}}}
+---
+{type: MeshTrafficPermission, name: callers, spec: {rules: [{default: {allow: [{spiffeID: {type: Prefix, value: "spiffe://default."}}]}}]}}
+YAML
+for name in "${services[@]}"; do on "$name" sh -c 'cat >/root/grpc && chmod +x /root/grpc' <"$source/grpc"; done
+serve "$other" 9000
+serve "$client" 8080
+on "$orders" systemd-run -q --unit grpc /root/grpc serve :9001
+data=$(mktemp -d)
+chown 65534 "$data"
+nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups env -C /)
+"${nobody[@]}" initdb --no-sync -U postgres -A trust --locale C "$data" >/dev/null && echo 'host all all all trust' >>"$data/pg_hba.conf"
+nsenter --net="/run/netns/vm-$other" "${nobody[@]}" postgres -D "$data" -h '*' -k '' >"$out/postgres.log" 2>&1 &
+postgres=$!
+stop_database() {
+  local status=$?
+  rm -f "$out/calling"
+  kill -INT "$postgres" && wait "$postgres"
+  rm -rf "$data"
+  return "$status"
+}
+trap 'stop_database; finish' EXIT
+on "$zone" ursactl vm invite db 2>/dev/null | give "$other"
+check "with a database" "db is in the mesh default.*exit 0" install "$other" --port 5432
+on "$zone" ursactl vm invite shop 2>/dev/null | give "$client"
+check "an HTTP service" "shop is in the mesh default.*exit 0" install "$client" --port 8080 --protocol http
+on "$zone" ursactl vm invite orders 2>/dev/null | give "$orders"
+check "and a gRPC service, each with one instance" "orders is in the mesh default.*exit 0" install "$orders" --port 9001 --protocol grpc
+database=$(comes on "$client" getent ahostsv4 db.svc.mesh.local | awk '{ print $1; exit }')
+check "calls work" "exit 0" comes calls_work
+
+# --- Control planes, and back -------------------------------------------------------------------------------------------
+
+bundle 1.1.0 "$new" >/dev/null
+for name in "${all[@]}"; do send "$name" 1.1.0; done
+start_calls
+check "the new ursactl says what to do" "From 0.4 to 0.5.*Upgrade these zones to 0.5.*east.*exit 0" ctl upgrade check
+restart_global "$new"
+check "the zone is upgraded" "Version 1.1.0 runs.*exit 0" on "$zone" ursactl vm upgrade /root/1.1.0.tar.gz
+check "old sidecars cannot join a rollout" "older than 0.5: run .ursactl vm upgrade.*exit 0" comes eval 'ctl upgrade proxies | grep "older than"'
+check "the zone goes back" "Version 1.0.0 runs again.*exit 0" on "$zone" ursactl vm rollback
+restart_global "$old"
+restart_global "$new"
+check "and is upgraded again" "Version 1.1.0 runs.*exit 0" on "$zone" ursactl vm upgrade /root/1.1.0.tar.gz
+judge_calls "no call has failed while the control planes changed"
+
+# A sidecar of the release cannot restart hot, so its only instance loses calls here.
+for name in "${services[@]}"; do check "$name is upgraded" "Version 1.1.0 runs.*exit 0" on "$name" ursactl vm upgrade /root/1.1.0.tar.gz; done
+check "a sidecar goes back, and says that connections close" "cannot restart hot.*Version 1.0.0 runs again.*exit 0" on "$other" ursactl vm rollback
+check "and is upgraded again" "Version 1.1.0 runs.*exit 0" on "$other" ursactl vm upgrade /root/1.1.0.tar.gz
+check "calls work" "exit 0" comes calls_work
+
+# --- Sidecars in waves --------------------------------------------------------------------------------------------------
+
+bundle 1.2.0 "$new" >/dev/null
+# The packaging looks for the version of the C library in each program.
+printf '#!/bin/sh\n# GLIBC_2.17\ncase $1 in --version) echo "%s" ;; --hot-restart-version) echo %s ;; *) echo broken >&2; exit 1 ;; esac\n' \
+  "$("$envoy" --version | grep version)" "$("$envoy" --hot-restart-version 2>&1)" >"$source/envoy"
+envoy=$source/envoy bundle 1.3.0 "$new" >/dev/null
+yes 'select pg_backend_pid(), pg_sleep(0.2);' | sql >"$out/session" 2>&1 &
+start_calls
+check "nothing happens without a staged bundle" "up to date.*vm stage.*exit [1-9]" roll_out
+check "a machine with a control plane takes no bundle" "runs a control plane.*exit 3" on "$zone" ursactl vm stage /root/1.1.0.tar.gz
+check "a broken version is staged" "Version 1.3.0 is staged.*exit 0" stage 1.3.0
+check "it stops in the first wave" "stopped in wave 1 of 3.*broken.*previous version.*exit 1" roll_out --follow
+check "a good version is staged" "exit 0" stage 1.2.0
+check "and listed" "ready for 1.2.0.*ready for 1.2.0.*exit 0" ctl upgrade proxies
+check "its first wave begins" "wave 1 of 3.*exit 0" ctl upgrade proxies --rollout "east 10%; east"
+check "and upgrades one machine" "1.2.0 1.1.0 1.1.0 exit 0" eval 'comes says "next step in" && versions'
+check "an abort makes it go back" "previous version.*1.1.0 1.1.0 1.1.0 exit 0" eval 'ctl rollout abort && comes says "previous version" && versions'
+check "the rollout begins again" "exit 0" roll_out
+restart_global "$new"
+check "and survives a restart of the global control plane" "passed its last wave.*1.2.0 1.2.0 1.2.0 exit 0" eval 'ctl rollout status --follow && versions'
+check "the PostgreSQL session is still open" "exit 0" session_is_open
+judge_calls "no call has failed during the rollouts"
+check "the doctor finds nothing wrong" "ursa-sidecar@db.service is ready.*exit 0" on "$other" ursactl vm doctor
+on "$other" systemctl restart ursa-sidecar@db
+check "systemd lets the new sidecar drain" "drained|drain time is over" on "$other" sh -c 'journalctl --sync; journalctl -u ursa-sidecar@db --since -20s'
+check "and starts it again" "exit 0" comes calls_work
+on "$other" sh -c 'kill -KILL "$(systemctl show --value -p MainPID ursa-sidecar@db)"'
+check "also after it was killed" "exit 0" comes calls_work
+removed
