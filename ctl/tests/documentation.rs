@@ -27,7 +27,7 @@ fn the_manual_has_the_upgrade_notes_of_the_program() {
     let without_condition = |part: &str| part.split_once(" -->").map_or(part, |(_, rest)| rest).to_owned();
     let wanted = notes.split(" <!-- if ").map(without_condition).collect::<String>()
         + "\n<!-- Written from ctl/src/commands/upgrade/notes.txt: edit that file, and run the tests of ursactl with UPDATE_DOCS=1. -->\n";
-    let path = folder.join("../docs/operate/upgrade-notes.md");
+    let path = folder.join("..").join("docs/operate/upgrade-notes.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         return std::fs::write(&path, wanted).unwrap();
     }
