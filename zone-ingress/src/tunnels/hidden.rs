@@ -66,8 +66,9 @@ struct Dialer {
     /// this zone.
     ingress: SocketAddr,
     work_dir: PathBuf,
-    /// Held while a new tunnel is connected through Envoy, so that the plaintext socket of one tunnel is never paired with the TLS socket
-    /// of another.
+    /// Held until a new tunnel has finished its handshakes. Envoy gives the first TLS connection that is ready to the plaintext socket that
+    /// has waited longest (`source/common/conn_pool/conn_pool_base.cc`). Two tunnels could otherwise swap their TCP connections, and the end
+    /// of one would close the other.
     envoy: Mutex<()>,
 }
 
@@ -135,6 +136,7 @@ impl Dialer {
         };
         let remote = connect_out(&self.context, address, turn / addresses.len()).await;
         let mut remote = remote.map_err(|error| DialError::Connect(address.clone(), error))?;
+        let _turn = self.envoy.lock().await;
         let (plain, mut encrypted) = self.through_envoy().await.map_err(DialError::Envoy)?;
         let has_ended = CancellationToken::new();
         let uplink = has_ended.clone().drop_guard();
@@ -151,7 +153,6 @@ impl Dialer {
     /// Opens a local connection through Envoy, which adds TLS. Returns both ends: the plaintext socket, and the socket that carries the
     /// encrypted bytes.
     async fn through_envoy(&self) -> Result<(UnixStream, UnixStream), Error> {
-        let _turn = self.envoy.lock().await;
         // Create a new listener each time, so that its accept queue has no connection from an earlier attempt.
         let uplink = listen(&self.work_dir.join(UPLINK))?;
         let mut plain = UnixStream::connect(self.work_dir.join(DIAL)).await?;

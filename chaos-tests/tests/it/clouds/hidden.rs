@@ -166,9 +166,11 @@ async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() 
     let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.is_ok()).collect();
     assert!(
         failed.is_empty() && outcomes.len() > 50,
-        "of {}: {failed:?}\n{}",
+        "of {}: {failed:?}\n{}\n{}{}",
         outcomes.len(),
-        broken_connections(&clouds).await
+        broken_connections(&clouds).await,
+        clouds.log("ingress-1"),
+        clouds.log("ingress-3")
     );
     for ingress in ["ingress-1", "ingress-3"] {
         let log = clouds.log(ingress);
