@@ -182,7 +182,11 @@ impl Clouds {
         until("the global accepts a write", async || {
             self.node(1)?.put(mesh.clone()).await.map(drop)
         })
-        .await
+        .await?;
+        for id in 2..=self.nodes.len() {
+            until("each node serves", async || self.node(id)?.get("/meshes").await).await?;
+        }
+        Ok(())
     }
 
     /// Starts or restarts a node of the global control plane.
