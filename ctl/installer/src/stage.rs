@@ -39,7 +39,7 @@ pub struct Stage {
     remove: bool,
 }
 
-/// What a rollout has last done to this machine.
+/// The result of the last upgrade or rollback that a rollout ordered on this machine, with the rollout's number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Last {

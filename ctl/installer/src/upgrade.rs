@@ -35,7 +35,7 @@ pub struct Upgrade {
     pub bundle: PathBuf,
 }
 
-/// What happens to a sidecar that cannot restart hot.
+/// The fallback of an upgrade for a sidecar that cannot restart hot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Otherwise {
     /// It is drained and restarted.

@@ -56,7 +56,7 @@ fn release(text: &str) -> std::result::Result<Release, String> {
     })
 }
 
-/// What runs in the mesh.
+/// The versions of a running mesh's control planes and proxies.
 struct Mesh {
     is_global: bool,
     /// The release of the oldest node of the control plane that answers.

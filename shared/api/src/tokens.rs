@@ -98,7 +98,7 @@ pub struct Revocation {
     pub force: bool,
 }
 
-/// What a rotation does with the signing keys.
+/// A step in the rotation of the keys that sign tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum RotationStep {
@@ -130,7 +130,7 @@ pub struct KeyRotation {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct TokenChange {
-    /// What was done, in words.
+    /// A message for the user that describes the revocation or rotation.
     pub done: String,
     /// A new token for the caller, if the rotation has ended the caller's token.
     #[serde(skip_serializing_if = "Option::is_none")]

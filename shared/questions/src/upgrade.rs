@@ -12,7 +12,7 @@ use ursa_model::{Labels, Resource, labels::K8S_NAMESPACE};
 /// Maximum length of a workload's name in a unit. Kubernetes shortens a longer name, and its hash, in the names of Pods.
 const MAX_WORKLOAD: usize = 46;
 
-/// What a unit is to do. The number identifies the rollout.
+/// An order to a machine or a Kubernetes workload during an upgrade of proxies. The number identifies the rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Order {

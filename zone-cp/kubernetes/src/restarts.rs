@@ -50,7 +50,7 @@ struct Known {
     unsettled: BTreeMap<String, BTreeMap<(String, String), Workload>>,
 }
 
-/// What the Pods of one workload show.
+/// A summary of one workload's outdated and unready Pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Workload {
     /// The controllers of the outdated Pods. `None` stands for a Pod that no restart replaces.

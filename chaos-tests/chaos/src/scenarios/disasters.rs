@@ -32,7 +32,7 @@ pub(super) async fn run(demo: &mut Demo, name: &str, rounds: u32) -> anyhow::Res
 /// The number of background requests in which each caller has opened several new connections.
 const NEW_CONNECTIONS: u32 = 600;
 
-/// What a command has printed.
+/// The output of a finished command, and whether it succeeded.
 #[derive(Debug)]
 struct Output {
     succeeded: bool,

@@ -28,7 +28,7 @@ const MAX_MESSAGE: usize = 16 * 1024;
 /// The exit code of a program that does not know a subcommand.
 const UNKNOWN_COMMAND: i32 = 2;
 
-/// What a successor must know to take over.
+/// The ids that place a sidecar process and its Envoy in a series of hot restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Generation {
@@ -49,7 +49,7 @@ struct Message {
     descriptors: Vec<String>,
 }
 
-/// What this process has got from its predecessor.
+/// The state and the descriptors that a new sidecar process receives from the one that it replaces.
 pub(super) struct Inheritance {
     pub generation: Generation,
     /// The `--hot-restart-version` of the predecessor's Envoy.

@@ -33,7 +33,7 @@ const REPORT_EVERY: u64 = 10;
 /// A zone and one of its units.
 type Unit = (String, String);
 
-/// What the leader has seen of one wave's units.
+/// The progress of one wave's machines and workloads, as the leader has seen it.
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
     /// The last state of each unit that has an order and is not settled.

@@ -69,7 +69,7 @@ impl Owner {
     }
 }
 
-/// What a restart must know of a controller.
+/// The fields of a Deployment, StatefulSet or DaemonSet that decide whether it may restart now.
 #[derive(Clone, Debug)]
 pub(super) struct Controller {
     pub(super) owner: Owner,
