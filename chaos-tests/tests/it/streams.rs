@@ -37,6 +37,17 @@ fn delete(resource: &Value) -> Value {
 }
 
 impl Bed {
+    /// Starts the mesh and opens the streams. The second value keeps the backend's servers running.
+    async fn start(mut clouds: Clouds) -> (Self, impl Sized) {
+        clouds.start_global(port::KDS).await.unwrap();
+        clouds.start_zones().await.unwrap();
+        let mut servers = clouds.start_backend(1).await.unwrap();
+        let web = held::replace_web_server(&clouds, &mut servers[0]).await;
+        clouds.start_ingress(1, port::INGRESS).await.unwrap();
+        let streams = Streams::open(&clouds).await;
+        (Self { clouds, streams }, (servers, web))
+    }
+
     async fn post(&self, query: &str, changes: &Value) -> Value {
         let (global, path) = (self.clouds.node(1).unwrap(), format!("/changesets?{query}"));
         global
@@ -255,13 +266,7 @@ async fn no_stream_closes_unless_its_plan_says_so() {
         return;
     };
     clouds.proxy_environment.push(("KUMA_DATAPLANE_DRAIN_TIME", "1s".into()));
-    clouds.start_global(port::KDS).await.unwrap();
-    clouds.start_zones().await.unwrap();
-    let mut servers = clouds.start_backend(1).await.unwrap();
-    let _web = held::replace_web_server(&clouds, &mut servers[0]).await;
-    clouds.start_ingress(1, port::INGRESS).await.unwrap();
-    let streams = Streams::open(&clouds).await;
-    let mut bed = Bed { clouds, streams };
+    let (mut bed, _servers) = Bed::start(clouds).await;
 
     every_kind_of_policy_comes_and_goes(&mut bed).await;
     pooled_connections_get_and_lose_a_log(&mut bed).await;

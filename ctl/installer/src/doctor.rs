@@ -13,6 +13,7 @@ use crate::files::{CREDENTIALS, Reader};
 use crate::node;
 use crate::plane::{self, Plane};
 use crate::record::Record;
+use crate::staged::try_exclusive;
 use crate::stop::{InstallError, Result};
 use crate::system::{self, PROGRAMS, is_active, property};
 use crate::token::claims;
@@ -292,7 +293,10 @@ fn firewall(findings: &mut Findings, ports: &[u16], record: &Record) {
 
 fn machine(findings: &mut Findings) {
     if Path::new(UNFINISHED).exists() {
-        findings.failure("an upgrade was interrupted", "ursactl vm rollback");
+        match try_exclusive() {
+            Ok(None) => findings.warning("an upgrade is running", "wait until it has ended, and run the doctor again"),
+            _ => findings.failure("an upgrade was interrupted", "ursactl vm rollback"),
+        }
     }
     match system::free_mebibytes("/var/lib") {
         Some(free) if free < FREE_MEBIBYTES => findings.failure(

@@ -56,8 +56,16 @@ pub(crate) fn stage(arguments: &Stage) -> Result<()> {
     system::check_rights()?;
     let _alone = exclusive()?;
     let Some(bundle) = &arguments.bundle else {
+        let was_staged = Path::new(STAGED).exists();
         unstage()?;
-        println!("No bundle is staged.");
+        println!(
+            "{}",
+            if was_staged {
+                "The staged bundle is removed."
+            } else {
+                "No bundle was staged."
+            }
+        );
         return Ok(());
     };
     let done = keep_bundle(bundle);
@@ -78,7 +86,13 @@ fn keep_bundle(bundle: &Path) -> Result<()> {
     unstage()?;
     fs::rename(&next, STAGED).map_err(|error| InstallError::because(format_args!("cannot make {STAGED}"), &error))?;
     system::run("systemctl", &["enable", "--now", "--quiet", SOCKET_UNIT])?;
-    println!("Version {to} is staged, and {from} runs. `ursactl upgrade proxies --rollout` at the global control plane switches to it.");
+    if from == to {
+        println!("Version {to} is staged, and runs already: a rollout will not change this machine.");
+    } else {
+        println!(
+            "Version {to} is staged, and {from} runs. `ursactl upgrade proxies --rollout` at the global control plane switches to it."
+        );
+    }
     Ok(())
 }
 
@@ -165,6 +179,9 @@ fn decide(order: Order, last: Option<Last>, staged: &str, is_installed: bool, is
         (Order::GoBack(_), ..) => State::Done,
         // An order to upgrade may arrive late, after the order to go back.
         (Order::Upgrade(rollout), Some(Last::WentBack(own)), _) if rollout == own => State::Failed("it has gone back".to_owned()),
+        (Order::Upgrade(rollout), Some(Last::Upgraded(own)), _) if rollout == own && !is_installed => {
+            State::Failed("its administrator has rolled it back".to_owned())
+        }
         (.., Err(why)) => State::Blocked(why),
         _ if is_installed => State::Done,
         (Order::Look, ..) => State::Outdated(staged.to_owned()),
@@ -183,17 +200,13 @@ mod tests {
         assert!(acts(Order::Upgrade(1), None, false));
         assert!(!acts(Order::Look, None, false));
         assert!(!acts(Order::Upgrade(1), Some(Last::Upgraded(1)), true));
-        for last in [Last::Failed(1, "no".to_owned()), Last::WentBack(1)] {
+        for last in [Last::Failed(1, "no".to_owned()), Last::WentBack(1), Last::Upgraded(1)] {
             assert!(!acts(Order::Upgrade(1), Some(last.clone()), false));
             assert!(!acts(Order::GoBack(1), Some(last.clone()), false));
             assert!(acts(Order::Upgrade(2), Some(last), false), "a new rollout tries again");
         }
         assert!(acts(Order::GoBack(1), Some(Last::Upgraded(1)), true));
         assert!(!acts(Order::GoBack(2), Some(Last::Upgraded(1)), true));
-        assert!(
-            !acts(Order::GoBack(1), Some(Last::Upgraded(1)), false),
-            "its administrator has rolled it back"
-        );
         let unable = decide(Order::Upgrade(1), None, "2", false, Err("cold".to_owned()));
         assert_eq!(unable, (State::Blocked("cold".to_owned()), false));
     }

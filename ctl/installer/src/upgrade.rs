@@ -74,7 +74,11 @@ pub(crate) fn upgrade_to(bundle: &Path, otherwise: Otherwise) -> Result<()> {
     // Take the package lock before anything is stopped.
     let lock = kind.lock()?;
     let was_connected = is_connected(&record);
-    eprintln!("Replacing {from} with {to}. Traffic continues meanwhile");
+    let effect = match record.is_zone() && record.node == 0 {
+        true => "Calls from other zones fail while this zone's only ingress restarts",
+        false => "Traffic continues meanwhile",
+    };
+    eprintln!("Replacing {from} with {to}. {effect}");
     prepare(&present, &record)?;
     if let Err(why) = replace(kind, &package, &record, was_connected, otherwise, &lock) {
         eprintln!("{why}\nRolling back to {from}");
@@ -162,7 +166,12 @@ pub(crate) fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
         bundle
     } else {
         fresh(UNPACKED)?;
-        system::run("tar", &["-xzf", &bundle.to_string_lossy(), "--strip-components=1", "-C", UNPACKED])?;
+        system::run("tar", &["-xzf", &bundle.to_string_lossy(), "--strip-components=1", "-C", UNPACKED]).map_err(|why| {
+            InstallError::refused(format!(
+                "{} is no complete bundle: copy ursa-VERSION-linux-*.tar.gz again. {why}",
+                bundle.display()
+            ))
+        })?;
         Path::new(UNPACKED)
     };
     let check = "cd \"$0\" && sha256sum --check --quiet --strict SHA256SUMS";

@@ -49,6 +49,10 @@ check "so does a zone" "A backup is made every 24 hours.*exit 0" on "$zone" ursa
 check "they refuse anonymous reads" "^40[13]" on "$zone" curl -sk -o /dev/null -w '%{http_code}' https://127.0.0.1:5682/meshes
 check "the timer makes a backup when one is due, and the key opens it" "Mesh.*exit 0" on "$zone" sh -ec 'systemctl is-active ursa-backup.timer
   rm /var/backups/ursa/*; systemctl start ursa-backup; /usr/lib/ursa/bin/zone-cp backup inspect /var/backups/ursa/* --identity /root/ursa-backup-key'
+page=docs/operate/backup.md
+restore=$(sed -n '/^sudo systemctl stop ursa-zone-cp/,/^sudo systemctl start/p' "$HERE/../../../$page")
+check "the manual's commands restore the zone from it" "the zone east is connected.*exit 0" eval 'on "$zone" bash -ec "cd; cp /var/backups/ursa/* ursa-2026-11-21.age
+  cp ursa-backup-key backup-key; $restore; ursactl vm install" && comes on "$zone" ursactl vm doctor'
 check "the checklist still asks for more nodes, and for the other zone's settings" "west.*exit 1" on "$global" ursactl check --production
 
 # --- The global control plane -------------------------------------------------------------------------------------------

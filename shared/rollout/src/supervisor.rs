@@ -22,7 +22,7 @@ use crate::{
     gates::{Comparison, Finding},
     proxies::Proxies,
     sample::{REPORTS_WITHIN, seconds},
-    upgrade::Orders,
+    upgrade::{Orders, stop_if_undone},
     waves::some_of,
 };
 
@@ -199,7 +199,11 @@ impl Supervisor {
         if is_delivering && let Some(step) = self.deliver(&check, &scope, &waiting) {
             return Some(step);
         }
-        self.judge(&check, &mut scope, overdue).await
+        let step = self.judge(&check, &mut scope, overdue).await?;
+        if is_upgrade && matches!(step, Step::Advance(_) | Step::Commit(_)) {
+            return Box::pin(stop_if_undone(rollout, zones)).await.or(Some(step));
+        }
+        Some(step)
     }
 
     /// Upgrades more proxies of the wave, unless calls have got worse. Begins the bake time once all run the new version.

@@ -24,8 +24,8 @@ use crate::{
 
 mod orders;
 
-pub(crate) use orders::Orders;
 pub use orders::{GoingBack, RollbackOrders};
+pub(crate) use orders::{Orders, stop_if_undone};
 
 /// The default name of the rollout.
 pub const NAME: &str = "upgrade-proxies";

@@ -7,12 +7,11 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use ursa_harness::clouds::proxies::{Destination, PORTS};
-use ursa_harness::mesh::topology::port;
 use ursa_runtime::hot_restart::{self, Outcome};
 use ursa_test_kit::wait;
 use ursa_test_kit::workloads::Call;
 
-use super::held::{self, GRPC, Streams, TCP, WEBSOCKET};
+use super::held::{GRPC, TCP, WEBSOCKET};
 use super::{Bed, policies, put};
 
 /// The Envoys that were started below a folder with hot restarts. Dropping it kills them, and their programs then end too.
@@ -63,13 +62,7 @@ async fn a_hot_restart_fails_no_call_and_closes_no_stream_until_a_permission_is_
     install(&installed, &real, "");
     clouds.proxy_environment.push(("KUMA_DATAPLANE_DRAIN_TIME", "2s".into()));
     clouds.sidecar_flags.push("--hot-restart=1h");
-    clouds.start_global(port::KDS).await.unwrap();
-    clouds.start_zones().await.unwrap();
-    let mut servers = clouds.start_backend(1).await.unwrap();
-    let _web = held::replace_web_server(&clouds, &mut servers[0]).await;
-    clouds.start_ingress(1, port::INGRESS).await.unwrap();
-    let streams = Streams::open(&clouds).await;
-    let mut bed = Bed { clouds, streams };
+    let (mut bed, _servers) = Bed::start(clouds).await;
     bed.change(&put(&policies::allow("more", &["a", "b"])), &[]).await;
     let mut calls = Vec::new();
     for (_, protocol, _) in PORTS {

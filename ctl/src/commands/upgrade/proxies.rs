@@ -15,7 +15,7 @@ use crate::terminal::{Paint, note, print, warn, width};
 #[derive(Args, Clone, Debug)]
 pub struct Proxies {
     /// Upgrade in waves, such as "east 10%; east; rest", and stop if calls get worse. A share counts a zone's outdated machines and
-    /// workloads. Without this flag, the command only lists them
+    /// workloads. A last wave always takes the rest. Without this flag, the command only lists them
     #[arg(long, value_name = "WAVES")]
     rollout: Option<String>,
     #[command(flatten)]

@@ -32,6 +32,7 @@ impl Machines {
             (Order::Upgrade(_), Some(refusal)) => refusal.clone(),
             (Order::Upgrade(_), None) if self.upgraded.insert(zone.to_owned()) => State::Busy("switching".to_owned()),
             (Order::GoBack(_), _) if self.upgraded.remove(zone) => State::Busy("going back".to_owned()),
+            (Order::Look, _) if !self.upgraded.contains(zone) => State::Outdated("2".to_owned()),
             _ => State::Done,
         };
         ZoneUpgrade {
@@ -141,6 +142,16 @@ fn a_wave_whose_calls_fail_goes_back_and_earlier_waves_stay() {
     assert_eq!(upgraded(&mesh), ["east", "west"]);
     assert!(go_back(&mut mesh).ends_with("run their previous version"));
     assert_eq!(upgraded(&mesh), ["east"]);
+}
+
+#[test]
+fn a_machine_that_is_rolled_back_by_hand_does_not_pass_its_wave() {
+    let mut mesh = started("east; west");
+    mesh.pass(10);
+    assert!(mesh.machines.lock().unwrap().upgraded.remove("east"));
+    let status = mesh.finish();
+    assert_eq!((status.phase, status.wave), (Phase::TakenBack, 1), "{}", status.message);
+    assert!(status.message.ends_with("no longer runs the new version"), "{}", status.message);
 }
 
 #[test]

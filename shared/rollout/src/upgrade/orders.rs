@@ -146,6 +146,24 @@ impl Orders {
     }
 }
 
+/// Returns the step that stops the rollout, if a unit of the current wave has lost the new version. The gates have then judged the old one.
+pub(crate) async fn stop_if_undone(rollout: &Active, zones: &dyn Respondent) -> Option<Step> {
+    let mut units: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (zone, unit) in units_in(&rollout.spec, rollout.status.wave) {
+        units.entry(zone.to_owned()).or_default().push(unit.to_owned());
+    }
+    // Without units, the zones would list those of all waves.
+    if units.is_empty() {
+        return None;
+    }
+    let (mesh, order) = (rollout.resource.mesh().to_owned(), Order::Look);
+    let survey: Survey<ZoneUpgrade> = Survey::ask(zones, Question::Upgrade { mesh, order, units }).await;
+    survey.zones.iter().find_map(|zone| {
+        let (unit, _) = zone.units.iter().find(|(_, state)| matches!(state, State::Outdated(_)))?;
+        Some(Step::RollBack(format!("{unit} in {} no longer runs the new version", zone.zone)))
+    })
+}
+
 /// An upgrade that was stopped, and whose last wave has machines that must go back.
 #[derive(Clone, Debug)]
 pub struct GoingBack(Active);
