@@ -1,7 +1,8 @@
 //! The labels that list the ready instances of a MeshService for other zones. The list cannot be in the service's status, because a status
 //! is not synced to other zones (as in Kuma).
 //!
-//! An instance has an id of three letters or digits. A label value has at most 63 characters, so the ids fill several labels.
+//! An instance has an id of three letters or digits. A label value has at most 63 characters, so the ids fill several labels. A service with more
+//! instances than they can list also has the label [`COUNT`].
 use sha2::{Digest, Sha256};
 
 use crate::Labels;
@@ -14,6 +15,12 @@ pub const LABELS: [&str; 5] = [
     "ursa.io/instances-4",
     "ursa.io/instances-5",
 ];
+/// The label with the number of ready instances. Only a service with more than [`MAX_LISTED`] has it.
+pub const COUNT: &str = "ursa.io/instance-count";
+/// Maximum number of ids in the labels.
+pub const MAX_LISTED: usize = LABELS.len() * IDS_PER_LABEL;
+/// A larger [`COUNT`] is read as this number, so that the weights of endpoints cannot overflow.
+const MAX_COUNT: usize = 100_000;
 /// Length of an id.
 pub const ID_LENGTH: usize = 3;
 const IDS_PER_LABEL: usize = 20;
@@ -27,15 +34,27 @@ pub fn id(name: &str, attempt: u8) -> String {
     digest.iter().take(ID_LENGTH).map(letter).collect()
 }
 
-/// Whether `key` is one of [`LABELS`].
+/// Whether `key` is [`COUNT`] or one of [`LABELS`].
 pub fn is_label(key: &str) -> bool {
-    LABELS.contains(&key)
+    key == COUNT || LABELS.contains(&key)
 }
 
-/// Builds the labels for these ids. Ids after the first 100 are left out.
+/// Builds the labels for these ids. Ids after the first [`MAX_LISTED`] are only counted.
 pub fn to_labels(ids: &[String]) -> impl Iterator<Item = (String, String)> {
     let values = ids.chunks(IDS_PER_LABEL).map(<[String]>::concat);
-    LABELS.into_iter().map(str::to_owned).zip(values)
+    let count = (ids.len() > MAX_LISTED).then(|| (COUNT.to_owned(), ids.len().to_string()));
+    LABELS.into_iter().map(str::to_owned).zip(values).chain(count)
+}
+
+/// Returns the number of a service's ready instances, if its labels cannot list them all.
+pub fn many(labels: &Labels) -> Option<usize> {
+    let count: usize = labels.get(COUNT)?.parse().ok()?;
+    (count > MAX_LISTED).then_some(count.min(MAX_COUNT))
+}
+
+/// Returns the number of a service's ready instances. A service that lists none counts as one.
+pub fn count(labels: &Labels) -> usize {
+    many(labels).unwrap_or_else(|| from_labels(labels).len().max(1))
 }
 
 /// Reads the instance ids from a service's labels. Malformed labels are ignored, because another zone wrote them.
@@ -60,6 +79,7 @@ mod tests {
             let labels: Labels = to_labels(&ids[..count]).collect();
             assert!(labels.values().all(|value| crate::labels::is_label_value(value)));
             assert_eq!(from_labels(&labels), ids[..count.min(100)]);
+            assert_eq!((super::count(&labels), many(&labels).is_some()), (count.max(1), count > 100));
         }
     }
 

@@ -33,6 +33,9 @@ pub struct Matched {
     /// The MeshGateway that this proxy implements. Each of its listeners has an entry in the `inbound` field.
     #[serde(skip)]
     pub gateway: Option<Parsed<MeshGateway>>,
+    /// Whether one of the policies may make Envoy read the labels of the endpoints that it calls.
+    #[serde(skip)]
+    pub reads_endpoint_labels: bool,
     /// Policies that could not be used, and why; to be shown to the operator.
     pub warnings: Vec<String>,
 }
@@ -90,6 +93,7 @@ impl Mesh<'_> {
             outbound: BTreeMap::new(),
             proxy: BTreeMap::new(),
             gateway,
+            reads_endpoint_labels: false,
             warnings,
         };
         let resolver = Resolver {
@@ -99,6 +103,7 @@ impl Mesh<'_> {
         };
         for (kind, info) in ALL.iter().filter_map(|kind| Some((*kind, kind.descriptor().policy?))) {
             let selected = self.selected(kind, dataplane, shadow, &mut matched.warnings);
+            matched.reads_endpoint_labels |= selected.iter().any(|((_, policy), _)| policy.reads_endpoint_labels);
             if info.rules {
                 for (section, rules) in &mut matched.inbound {
                     // A gateway's Dataplane does not list its listeners, so `s.sections` cannot contain them and `s.whole` is set instead.

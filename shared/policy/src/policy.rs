@@ -24,6 +24,26 @@ pub struct Policy {
     pub conf: Option<Arc<Value>>,
     /// Why the spec cannot be read. Only a policy that guards ports is kept in this state. It has no rules, and its ports refuse everybody.
     pub unreadable: Option<String>,
+    /// Whether the policy may make Envoy read the labels of the endpoints that it calls.
+    pub reads_endpoint_labels: bool,
+}
+
+/// The texts by which a policy reads the labels of an endpoint: a predicate of MeshRetry, and three commands of Envoy's formats for logs and
+/// headers. Source: Envoy, `docs/root/configuration/observability/access_log/usage.rst`.
+const ENDPOINT_LABEL_READERS: [&str; 4] = [
+    "OmitHostsWithTags",
+    "UPSTREAM_METADATA",
+    "METADATA(UPSTREAM_HOST",
+    "upstream_host_metadata",
+];
+
+fn names_endpoint_labels(value: &Value) -> bool {
+    match value {
+        Value::String(text) => ENDPOINT_LABEL_READERS.iter().any(|reader| text.contains(reader)),
+        Value::Array(items) => items.iter().any(names_endpoint_labels),
+        Value::Object(fields) => fields.values().any(names_endpoint_labels),
+        _ => false,
+    }
 }
 
 /// The kinds of policy that decide who gets in. To skip one of them could let a denied caller in.
@@ -60,6 +80,7 @@ impl Policy {
         let is_about_proxy = resource.kind().descriptor().policy.is_some_and(|policy| policy.proxy);
         let conf = spec.get("default").filter(|_| is_about_proxy).cloned().map(Arc::new);
         Ok(Self {
+            reads_endpoint_labels: resource.kind() == Kind::MeshProxyPatch || names_endpoint_labels(spec),
             target,
             to,
             rules,
@@ -83,6 +104,7 @@ impl Policy {
             rules: Vec::new(),
             conf: None,
             unreadable: Some(why),
+            reads_endpoint_labels: false,
         }
     }
 

@@ -32,13 +32,13 @@ use ursa_zone_world::{
     world::{Egresses, List, MeshWorld, egress_zone},
 };
 
-use self::remote::{HASH_KEY, RemoteEndpoints};
+use self::remote::RemoteEndpoints;
 pub(super) use self::remote::{lane_suffix, relayed_sni};
 use super::{
     Reads,
     plan::{
         Endpoints, Plan, Shared, Socket,
-        endpoint::{Endpoint, Group, PLAIN_TEXT},
+        endpoint::{Endpoint, Group, HASH_KEY, PLAIN_TEXT},
     },
 };
 
@@ -64,6 +64,14 @@ pub(super) enum Reach {
     Lanes,
     /// All services that accept TLS, and this zone's endpoints without a sidecar.
     Tls,
+    /// All services that accept TLS, for a cluster that hashes requests. Each endpoint must then always lead to the same instance.
+    Hashed,
+}
+
+impl Reach {
+    fn is_tls(self) -> bool {
+        matches!(self, Self::Tls | Self::Hashed)
+    }
 }
 
 /// A cache of endpoints. All proxies that call the same port share one encoded copy.
@@ -151,7 +159,7 @@ pub(super) fn note_reads(to: &Backend<'_>, reach: Reach, reads: &mut Reads) {
         reads.destination(&service.resource);
         if is_local(&service.resource) {
             reads.behind(&service.resource);
-        } else if let (Reach::Tls, Some(zone)) = (reach, service.resource.zone()) {
+        } else if let Some(zone) = service.resource.zone().filter(|_| reach.is_tls()) {
             reads.behind(&service.resource);
             reads.ingresses(zone);
         }
@@ -237,14 +245,16 @@ impl CachedEndpoints {
                 .iter()
                 .find(|p| *p == to.port)
                 .or_else(|| ports.iter().find(|p| p.port == to.port.port));
-            if let Some(port) = own.filter(|_| is_local(&service.resource) && matches!(reach, Reach::Plain | Reach::Tls)) {
+            if let Some(port) = own.filter(|_| is_local(&service.resource) && (reach == Reach::Plain || reach.is_tls())) {
                 without_sidecar(&service.resource, port, &mut instances.healthy);
             }
             match (own, is_local(&service.resource)) {
-                (Some(port), true) if reach != Reach::Tls || takes_tls(service) => {
+                (Some(port), true) if !reach.is_tls() || takes_tls(service) => {
                     local(mesh, service, port, suffix.as_deref(), &mut instances, &mut warnings)
                 }
-                (Some(_), false) if reach == Reach::Tls => remote.add_service(mesh, to, newest(mesh, service), &mut warnings),
+                (Some(_), false) if reach.is_tls() => {
+                    remote.add_service(mesh, to, newest(mesh, service), reach == Reach::Hashed, &mut warnings)
+                }
                 _ => {}
             }
         }
@@ -314,13 +324,7 @@ fn local(
                 .entry((LOCAL_PRIORITY, zone))
                 .or_default()
                 .entry((socket.clone(), None))
-                .or_insert(Endpoint {
-                    socket,
-                    other: None, // a proxy listens at one address
-                    lane: None,
-                    weight: 1,
-                    tags,
-                });
+                .or_insert(Endpoint::at(socket, tags));
         }
     }
 }
@@ -332,13 +336,7 @@ fn without_sidecar(service: &Resource, port: &Port, groups: &mut Groups) {
         let socket = Socket { ip: plain.ip, port };
         let mut tags = plain.labels.clone();
         tags.insert(PLAIN_TEXT.0.into(), PLAIN_TEXT.1.into());
-        let endpoint = Endpoint {
-            socket: socket.clone(),
-            other: None,
-            lane: None,
-            weight: 1,
-            tags,
-        };
+        let endpoint = Endpoint::at(socket.clone(), tags);
         groups
             .entry((LOCAL_PRIORITY, zone.to_owned()))
             .or_default()
@@ -382,13 +380,7 @@ fn egresses(mesh: &MeshWorld, groups: &mut Groups, warnings: &mut Vec<String>) {
                 .entry((LOCAL_PRIORITY, zone))
                 .or_default()
                 .entry((socket.clone(), None))
-                .or_insert(Endpoint {
-                    socket,
-                    other: None,
-                    lane: None,
-                    weight: 1,
-                    tags,
-                });
+                .or_insert(Endpoint::at(socket, tags));
         }
     }
     if !found {

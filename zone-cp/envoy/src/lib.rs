@@ -145,7 +145,10 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
         shared: &mesh.rules,
     };
     let matched = rules.matched(dataplane, shadow);
-    let mut plan = Plan::default();
+    let mut plan = Plan {
+        has_endpoint_labels: matched.reads_endpoint_labels,
+        ..Plan::default()
+    };
     let stream = world.stream(proxy).map(|stream| &*stream.new);
     let security = tls::security(world, mesh, dataplane, &matched, world.svids.get(proxy), stream, &mut plan);
     let tracer = Tracer::of(&matched, mesh, dataplane).unwrap_or_else(|why| {

@@ -24,6 +24,7 @@ use super::{
     names,
     plan::{
         Cluster, Listener, RouteConfig, Socket, Target,
+        balancer::Balancer,
         cluster::{HttpVersion, Members, UpstreamHttp},
         listener::{Direction, FilterChain, Handler, HttpManager, Source, TcpProxy},
     },
@@ -300,6 +301,13 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
     own_zone::set_defaults(builder.matched, backend, &mut cluster);
     cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
     of_service::adapt(backend, &mut cluster);
+    let reach = match reach {
+        Reach::Tls if cluster.balancer.as_ref().is_some_and(Balancer::hashes) => Reach::Hashed,
+        other => other,
+    };
+    if reach == Reach::Tls {
+        cross_zone::spread_over_many_instances(backend, &mut cluster);
+    }
     let order = Order::of(builder.matched, backend, &builder.dataplane.resource, &builder.mesh.zone);
     builder.plan.clusters.insert(name.clone(), cluster);
     builder.eds_clusters.push(Arc::new(EdsCluster::new(name, backend, reach, order)));

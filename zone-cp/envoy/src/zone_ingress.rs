@@ -42,9 +42,9 @@ mod tunnels;
 /// Key of the Envoy filter state that selects a service instance. Its value is derived from the connection's SNI, and is a position on the
 /// hash ring of the instances.
 const LANE: &str = "ursa.lane";
-/// Minimum size of the hash ring that maps SNIs to instances. Each instance needs at least one entry. Because of Envoy's rounding, this
-/// size is enough for 250 instances.
-const RING_SIZE: u32 = 512;
+/// Minimum size of the hash ring that maps SNIs to instances. Each instance needs at least one entry, and Envoy's rounding can take
+/// one away. So this size, which gives two to each of 255 instances, is enough for that many.
+const RING_SIZE: u32 = 256;
 
 pub(super) fn build(builder: &mut Builder<'_>) {
     let listeners = builder

@@ -1,9 +1,12 @@
 //! Tests the endpoints and clusters that a sidecar gets for other zones, without Envoy. `chaos-tests/tests/it/clouds` tests real calls.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde_json::json;
-use ursa_model::{Kind, Labels, hash::hashed, labels, service_labels::Group};
+use ursa_model::{Kind, Labels, hash::hashed, instances, labels, service_labels::Group};
 use ursa_zone_envoy::plan::Plan;
 
 use crate::{
@@ -76,6 +79,34 @@ fn every_instance_gets_the_same_share_whatever_the_number_of_ingresses() {
         weights(&zone.plan("frontend-1"), ALL_ZONES),
         instances.map(|name| (name.to_owned(), 6)).into()
     );
+
+    let count = label_map([(instances::COUNT, "1000")]);
+    add_labels(&mut zone, Kind::MeshService, &hashed(MESH, "backend", &["north"]), count);
+    let sums = weights(&zone.plan("frontend-1"), ALL_ZONES);
+    let north = sums.iter().filter(|(name, _)| name.starts_with("north"));
+    assert_eq!(north.map(|(_, weight)| weight).sum::<u32>(), 1000 * sums["west aaa"]);
+}
+
+#[test]
+fn the_instances_of_a_large_service_take_turns_unless_requests_are_hashed() {
+    let mut zone = east(&Addresses::default());
+    let ids = Vec::from_iter((0..1000).map(|n| format!("{n:03}")));
+    let mut lanes = |count: usize, balancer: &str| {
+        put_zone(&mut zone, "west", None, &[]);
+        let name = hashed(MESH, "backend", &["west"]);
+        add_labels(&mut zone, Kind::MeshService, &name, instances::to_labels(&ids[..count]).collect());
+        let to = json!({"targetRef": {"kind": "Mesh"}, "default": {"loadBalancer": {"type": balancer}}});
+        zone.put_policy(Kind::MeshLoadBalancingStrategy, "balancer", json!({"to": [to]}));
+        let plan = zone.plan("frontend-1");
+        let hosts = &plan.endpoints[BACKEND_WEST].groups[0].endpoints;
+        let names = BTreeSet::from_iter(hosts.iter().map(|host| &host.lane));
+        let age = plan.clusters[BACKEND_WEST].http.as_ref().unwrap().max_connection_duration;
+        (hosts.len(), names.len(), age)
+    };
+    assert_eq!(lanes(100, "RoundRobin"), (100, 100, None));
+    assert_eq!(lanes(101, "RoundRobin"), (100, 1, Some(Duration::from_secs(30))));
+    assert_eq!(lanes(1000, "LeastRequest"), (100, 1, Some(Duration::from_secs(30))));
+    assert_eq!(lanes(1000, "RingHash"), (100, 100, None));
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod ads_server;
 mod arb;
 mod build_cost;
 mod build_demo;
+mod build_endpoint_labels;
 mod build_external;
 mod build_gateway;
 mod build_guards;

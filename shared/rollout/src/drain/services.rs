@@ -80,7 +80,7 @@ pub(super) fn display_name(service: &Resource) -> String {
 /// The number of ready instances of a service. An available service whose labels list no instances counts as one instance.
 fn ready_instances(service: &Resource) -> usize {
     match service.spec::<MeshService>() {
-        Ok(spec) if spec.state == ServiceState::Available => instances::from_labels(&service.labels).len().max(1),
+        Ok(spec) if spec.state == ServiceState::Available => instances::count(&service.labels),
         _ => 0,
     }
 }

@@ -14,16 +14,19 @@ use ursa_zone_world::addresses::Socket;
 use super::common::{address, metadata, uint};
 use crate::plan::{
     Endpoints,
-    endpoint::{Endpoint, Group},
+    endpoint::{Endpoint, Group, PLAIN_TEXT},
 };
 
-/// The two metadata namespaces that Envoy reads when it picks a host: one for subsets, and one for transport sockets.
-const NAMESPACES: [&str; 2] = ["envoy.lb", "envoy.transport_socket_match"];
+/// The metadata namespace that Envoy reads when it picks a host.
+const BALANCER: &str = "envoy.lb";
+/// The metadata namespace that Envoy reads when it picks a host's transport socket.
+const TRANSPORT: &str = "envoy.transport_socket_match";
 
-pub(super) fn encode(name: &str, endpoints: &Endpoints) -> ClusterLoadAssignment {
+/// Encodes the endpoints. With `has_labels`, all tags are in both namespaces, where Kuma has them and where patches expect them.
+pub(super) fn encode(name: &str, endpoints: &Endpoints, has_labels: bool) -> ClusterLoadAssignment {
     ClusterLoadAssignment {
         cluster_name: name.into(),
-        endpoints: endpoints.groups.iter().map(group).collect(),
+        endpoints: endpoints.groups.iter().map(|one| group(one, has_labels)).collect(),
         policy: endpoints.overprovisioning.map(|factor| Policy {
             overprovisioning_factor: Some(uint(factor)),
             ..Policy::default()
@@ -32,7 +35,7 @@ pub(super) fn encode(name: &str, endpoints: &Endpoints) -> ClusterLoadAssignment
     }
 }
 
-fn group(group: &Group) -> LocalityLbEndpoints {
+fn group(group: &Group, has_labels: bool) -> LocalityLbEndpoints {
     LocalityLbEndpoints {
         locality: Some(Locality {
             zone: group.zone.clone(),
@@ -41,17 +44,16 @@ fn group(group: &Group) -> LocalityLbEndpoints {
         }),
         priority: group.priority,
         load_balancing_weight: group.weight.map(uint),
-        lb_endpoints: group.endpoints.iter().map(host).collect(),
+        lb_endpoints: group.endpoints.iter().map(|one| host(one, has_labels)).collect(),
         ..LocalityLbEndpoints::default()
     }
 }
 
-fn host(endpoint: &Endpoint) -> LbEndpoint {
+fn host(endpoint: &Endpoint, has_labels: bool) -> LbEndpoint {
     let other = endpoint.other.map(|ip| Socket { ip, ..endpoint.socket });
     let lane = endpoint
-        .lane
-        .as_ref()
-        .map(|lane| super::crossing::lane_address(&endpoint.socket, lane));
+        .lane_id()
+        .map(|lane| super::crossing::lane_address(&endpoint.socket, &lane));
     let mut addresses = lane.iter().chain([&endpoint.socket]).chain(&other).map(address);
     let message = EndpointMessage {
         address: addresses.next(),
@@ -65,9 +67,13 @@ fn host(endpoint: &Endpoint) -> LbEndpoint {
         }),
         ..EndpointMessage::default()
     };
+    let namespaces: &[&str] = match has_labels || endpoint.tags.contains_key(PLAIN_TEXT.0) {
+        true => &[BALANCER, TRANSPORT],
+        false => &[BALANCER],
+    };
     LbEndpoint {
         load_balancing_weight: Some(uint(endpoint.weight)),
-        metadata: (!endpoint.tags.is_empty()).then(|| metadata(&NAMESPACES, &endpoint.tags)),
+        metadata: (!endpoint.tags.is_empty()).then(|| metadata(namespaces, &endpoint.tags)),
         host_identifier: Some(HostIdentifier::Endpoint(message)),
         ..LbEndpoint::default()
     }

@@ -283,9 +283,13 @@ fn apart(name: &str, listener: &Listener, plan: &Plan) -> Option<Apart> {
 /// Encodes the endpoints of a plan. Each endpoint set caches its own encoding, so the shared cache is not used.
 pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)> {
     plan.endpoints.iter().map(|(name, endpoints)| {
-        let resource = endpoints.encoded(name, |endpoints| {
-            let hash = digest(XdsType::Endpoint, name, endpoints);
-            fresh(XdsType::Endpoint, name, &hash, endpoint::encode(name, endpoints))
+        let has_labels = plan.has_endpoint_labels;
+        let resource = endpoints.encoded(name, has_labels, |all| {
+            // The version must not change with a label that Envoy does not get.
+            let bare = (!has_labels).then(|| all.without_labels());
+            let sent = bare.as_ref().unwrap_or(all);
+            let hash = digest(XdsType::Endpoint, name, &(sent, has_labels));
+            fresh(XdsType::Endpoint, name, &hash, endpoint::encode(name, sent, has_labels))
         });
         (resource.name.clone(), resource)
     })

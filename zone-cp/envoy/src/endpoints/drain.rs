@@ -115,6 +115,7 @@ mod tests {
             },
             other: None,
             lane: None,
+            copy: None,
             weight: 1,
             tags: [].into(),
         };

@@ -4,6 +4,9 @@
 //! instance and ingress. A lane's SNI is `<id of the instance>.<SNI of the port>`, and the ingress routes by it. Envoy then balances, retries, ejects
 //! and hashes as within a zone. A service that lists no instances, as in Kuma, gets one endpoint for each ingress.
 //!
+//! A service with more instances than its labels list gets as many lanes as they would list, all with the SNI of the port. The ingress then
+//! chooses an instance for each connection, and callers renew their connections (`outbound/cross_zone.rs`).
+//!
 //! `chaos-tests/tests/it/clouds` tests this with real Envoys.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +23,11 @@ use ursa_policy::{Backend, Parsed};
 use ursa_zone_world::world::MeshWorld;
 
 use super::{Groups, REMOTE_PRIORITY, SILENT_PRIORITY};
-use crate::plan::{endpoint::Endpoint, protocol::HttpProtocol};
+use crate::plan::{
+    endpoint::{Endpoint, HASH_KEY},
+    protocol::HttpProtocol,
+};
 
-/// The key in an endpoint's metadata that gives its position on a hash ring.
-pub(super) const HASH_KEY: &str = "hash_key";
 /// Maximum length of an SNI, which is that of a DNS name.
 const MAX_SNI: usize = 253;
 /// Total weight of one instance, which is divided among the ingresses of its zone. It is divisible
@@ -65,7 +69,14 @@ pub(super) struct RemoteEndpoints {
 
 impl RemoteEndpoints {
     /// Adds a service of another zone. `service` must be its newest version, which has the current instances.
-    pub(super) fn add_service(&mut self, mesh: &MeshWorld, to: &Backend<'_>, service: &Parsed<MeshService>, warnings: &mut Vec<String>) {
+    pub(super) fn add_service(
+        &mut self,
+        mesh: &MeshWorld,
+        to: &Backend<'_>,
+        service: &Parsed<MeshService>,
+        is_hashed: bool,
+        warnings: &mut Vec<String>,
+    ) {
         let Some(zone) = service.resource.zone() else {
             return warnings.push(format!("{} belongs to another zone, but has no zone label", service.resource.key));
         };
@@ -74,7 +85,9 @@ impl RemoteEndpoints {
         let sni = to.sent_sni();
         let relayed = sni.as_deref().and_then(|sni| relayed_sni(mesh, to, zone, sni));
         let suffix = relayed.clone().or(sni).and_then(|sni| with_lanes(to, sni));
-        let count = u32::try_from(ids.len()).unwrap_or(1).max(1);
+        let number = |count: usize| u32::try_from(count).unwrap_or(1);
+        let count = number(instances::count(&service.resource.labels));
+        let is_spread = !is_hashed && instances::many(&service.resource.labels).is_some();
         for (priority, ingress) in ingresses(mesh, zone, &service.resource, warnings) {
             // If a zone has no ready instance, keep its endpoints at the lowest priority. The zone's reported state may be out of date, or
             // a call may scale the service up from zero.
@@ -85,6 +98,18 @@ impl RemoteEndpoints {
                 self.all.push((priority, zone.to_owned(), Endpoint { weight, lane, ..ingress }));
                 continue;
             };
+            if is_spread {
+                self.all.extend((0..instances::MAX_LISTED).map(|copy| {
+                    let lane = Endpoint {
+                        lane: Some(suffix.clone()),
+                        copy: Some(copy),
+                        weight: ingress.weight * count / number(instances::MAX_LISTED),
+                        ..ingress.clone()
+                    };
+                    (priority, zone.to_owned(), lane)
+                }));
+                continue;
+            }
             for id in &ids {
                 let mut lane = ingress.clone();
                 lane.lane = Some(format!("{id}.{suffix}"));
@@ -114,7 +139,7 @@ impl RemoteEndpoints {
         let hosts = groups.values_mut().flat_map(BTreeMap::values_mut);
         hosts.for_each(|local| local.weight = INSTANCE_WEIGHT);
         for (priority, zone, endpoint) in self.all {
-            let key = (endpoint.socket.clone(), endpoint.lane.clone());
+            let key = (endpoint.socket.clone(), endpoint.lane_id());
             groups.entry((priority, zone)).or_default().insert(key, endpoint);
         }
         // Reduce the weights as far as possible. Envoy's load balancers are simpler and exact when all weights are 1.
@@ -160,12 +185,11 @@ fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Ve
     for (priority, sockets) in [(REMOTE_PRIORITY, answering), (SILENT_PRIORITY, silent)] {
         let weight = (INSTANCE_WEIGHT / u32::try_from(sockets.len()).unwrap_or(u32::MAX).max(1)).max(1);
         all.extend(sockets.into_iter().map(|(socket, other)| {
+            let tags = BTreeMap::from([(labels::ZONE.to_owned(), zone.to_owned())]);
             let endpoint = Endpoint {
-                socket,
                 other,
-                lane: None,
                 weight,
-                tags: BTreeMap::from([(labels::ZONE.to_owned(), zone.to_owned())]),
+                ..Endpoint::at(socket, tags)
             };
             (priority, endpoint)
         }));

@@ -56,6 +56,7 @@ struct Basis {
     tracer: Option<Tracer>,
     counts_outcomes: bool,
     lacks_route_filters: bool,
+    has_endpoint_labels: bool,
     /// The value of the mesh's `surroundings_as_of` marker, compared by pointer. It changes with everything in the mesh except policies and
     /// this zone's proxies.
     surroundings: Arc<()>,
@@ -121,6 +122,7 @@ impl Basis {
             tracer: builder.tracer.clone(),
             counts_outcomes: builder.counts_outcomes,
             lacks_route_filters: builder.lacks_route_filters,
+            has_endpoint_labels: builder.matched.reads_endpoint_labels,
             surroundings: builder.mesh.surroundings_as_of.clone(),
         }
     }
@@ -129,6 +131,7 @@ impl Basis {
         Arc::ptr_eq(&self.surroundings, &other.surroundings)
             && (&self.tracer, self.counts_outcomes, self.lacks_route_filters)
                 == (&other.tracer, other.counts_outcomes, other.lacks_route_filters)
+            && self.has_endpoint_labels == other.has_endpoint_labels
             && self.caller.same(&other.caller)
     }
 }
@@ -231,6 +234,7 @@ fn with_endpoints(
     for_all: &MeshCache,
 ) -> Arc<Outbounds> {
     let (mut plan, mut reads) = (Plan::default(), fixed.reads.clone());
+    plan.has_endpoint_labels = basis.has_endpoint_labels;
     add_endpoints(mesh, &for_all.endpoints, &fixed.eds_clusters, &mut plan, &mut reads);
     let endpoints = before.filter(|before| before.plan == plan).cloned().unwrap_or_else(|| {
         let encoded = Arc::new(encode::endpoints(&plan).collect::<BTreeMap<_, _>>().into());

@@ -1,8 +1,8 @@
-//! Settings of the connections to other zones: pings, socket options, and renewal while an ingress drains.
+//! Settings of the connections to other zones: pings, socket options, and their renewal.
 
 use std::time::Duration;
 
-use ursa_model::kind::mesh_zone_address::DRAINING;
+use ursa_model::{instances, kind::mesh_zone_address::DRAINING};
 use ursa_policy::Backend;
 use ursa_zone_world::{
     addresses::Distance,
@@ -28,6 +28,8 @@ const PINGS: Pings = Pings {
 /// Maximum age of a connection to another zone while one of that zone's ingresses drains. The age is short for two reasons: a load balancer
 /// may still send new connections to the draining ingress for a few seconds, and the ingress shuts down after 30 s.
 const RENEWAL: Duration = Duration::from_secs(5);
+/// Maximum age of a connection to a service with very many instances in another zone. A new instance gets calls only over new connections.
+const TURN: Duration = Duration::from_secs(30);
 
 /// Returns the other zones in which the proxy reaches this destination through a zone ingress.
 fn zones<'a>(mesh: &'a MeshWorld, to: &'a Backend<'_>) -> impl Iterator<Item = &'a str> {
@@ -65,8 +67,22 @@ pub(super) fn set_defaults(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Clu
 /// Changing the cluster makes Envoy replace it, and close the old connections after their last request.
 pub(super) fn leave_draining_ingresses(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Cluster) {
     let mut draining = mesh.addresses.iter().filter(|address| address.resource.label(DRAINING).is_some());
-    let is_concerned = draining.any(|address| zones(mesh, to).any(|zone| address.resource.zone() == Some(zone)));
-    if let Some(http) = cluster.http.as_mut().filter(|_| is_concerned) {
-        http.max_connection_duration = Some(http.max_connection_duration.unwrap_or(RENEWAL).min(RENEWAL));
+    if draining.any(|address| zones(mesh, to).any(|zone| address.resource.zone() == Some(zone))) {
+        renew_after(RENEWAL, cluster);
+    }
+}
+
+/// Lets the instances of a service take turns, if another zone has more of them than a caller has endpoints there.
+pub(super) fn spread_over_many_instances(to: &Backend<'_>, cluster: &mut Cluster) {
+    let mut remote = to.destination.members().iter().filter(|service| !is_local(&service.resource));
+    if remote.any(|service| instances::many(&service.resource.labels).is_some()) {
+        renew_after(TURN, cluster);
+    }
+}
+
+/// Limits the age of a cluster's HTTP connections. Envoy lets their open requests and streams finish.
+fn renew_after(age: Duration, cluster: &mut Cluster) {
+    if let Some(http) = &mut cluster.http {
+        http.max_connection_duration = Some(http.max_connection_duration.unwrap_or(age).min(age));
     }
 }

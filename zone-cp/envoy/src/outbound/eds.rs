@@ -143,6 +143,7 @@ pub(super) fn add_own(builder: &mut Builder<'_>) -> Arc<dyn EndpointSource> {
     Arc::new(OwnEndpoints {
         for_all,
         clusters,
+        has_labels: builder.plan.has_endpoint_labels,
         warnings,
     })
 }
@@ -151,12 +152,14 @@ pub(super) fn add_own(builder: &mut Builder<'_>) -> Arc<dyn EndpointSource> {
 struct OwnEndpoints {
     for_all: Arc<MeshCache>,
     clusters: Box<[Arc<EdsCluster>]>,
+    has_labels: bool,
     warnings: Vec<String>,
 }
 
 impl EndpointSource for OwnEndpoints {
     fn endpoints(&self, mesh: &MeshWorld) -> Option<Resources> {
-        let plan = endpoints_of(&self.clusters, mesh, &self.for_all.endpoints);
+        let mut plan = endpoints_of(&self.clusters, mesh, &self.for_all.endpoints);
+        plan.has_endpoint_labels = self.has_labels;
         (plan.warnings == self.warnings).then(|| encode::endpoints(&plan).collect())
     }
 }

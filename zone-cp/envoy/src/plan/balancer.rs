@@ -27,6 +27,13 @@ pub enum Balancer {
     },
 }
 
+impl Balancer {
+    /// Whether a hash of the request chooses the host.
+    pub fn hashes(&self) -> bool {
+        matches!(self, Self::RingHash { .. } | Self::Maglev { .. })
+    }
+}
+
 /// A part of a request that is hashed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HashPolicy {

@@ -8,6 +8,8 @@ use super::Socket;
 
 /// The tag of a host without a sidecar. A label cannot have a space, so no Dataplane can give itself this tag.
 pub const PLAIN_TEXT: (&str, &str) = ("ursa.io/plain text", "true");
+/// The tag that gives a host's position on a hash ring.
+pub const HASH_KEY: &str = "hash_key";
 
 /// A load assignment. Its key in the plan is the name of its cluster. It may be empty, which means that there is no host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -44,13 +46,59 @@ pub struct Endpoint {
     /// differ in this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lane: Option<String>,
+    /// Tells apart the endpoints with the same socket and lane. Each has its own connections, for which the ingress chooses an instance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<usize>,
     /// The endpoint's weight. At least 1.
     pub weight: u32,
     /// Metadata for load balancing: the Dataplane's labels and the inbound's protocol.
     pub tags: BTreeMap<String, String>,
 }
 
+impl Endpoint {
+    /// Returns a host with the weight 1 that is called directly.
+    pub fn at(socket: Socket, tags: BTreeMap<String, String>) -> Self {
+        Self {
+            socket,
+            other: None,
+            lane: None,
+            copy: None,
+            weight: 1,
+            tags,
+        }
+    }
+
+    /// Returns the text that tells this endpoint from the others with its socket. It is `None` if the endpoint has no lane.
+    pub fn lane_id(&self) -> Option<String> {
+        let lane = self.lane.as_ref()?;
+        Some(self.copy.map_or_else(|| lane.clone(), |copy| format!("{lane} {copy}")))
+    }
+}
+
 impl Endpoints {
+    /// Returns a copy whose hosts have only the tags that Envoy needs without a policy that reads labels.
+    pub fn without_labels(&self) -> Self {
+        let host = |host: &Endpoint| {
+            let needed = [HASH_KEY, PLAIN_TEXT.0].into_iter().filter_map(|key| host.tags.get_key_value(key));
+            Endpoint {
+                socket: host.socket.clone(),
+                lane: host.lane.clone(),
+                tags: needed.map(|(key, value)| (key.clone(), value.clone())).collect(),
+                ..*host
+            }
+        };
+        let group = |group: &Group| Group {
+            zone: group.zone.clone(),
+            sub_zone: group.sub_zone.clone(),
+            endpoints: group.endpoints.iter().map(host).collect(),
+            ..*group
+        };
+        Self {
+            groups: self.groups.iter().map(group).collect(),
+            ..*self
+        }
+    }
+
     /// Number of hosts.
     pub fn len(&self) -> usize {
         self.groups.iter().map(|g| g.endpoints.len()).sum()

@@ -46,6 +46,9 @@ pub struct Plan {
     pub secrets: BTreeMap<String, Secret>,
     pub clusters: BTreeMap<String, Cluster>,
     pub endpoints: BTreeMap<String, Shared<Endpoints>>,
+    /// Whether Envoy gets the labels of the endpoints. They take most of an endpoint's memory, so it gets them only if a policy reads them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_endpoint_labels: bool,
     pub listeners: BTreeMap<String, Listener>,
     /// The listeners that keep their filters, so that any change closes their connections. A MeshProxyPatch finds filters only there, and
     /// an Envoy before 1.40 cannot renew HTTP connections.

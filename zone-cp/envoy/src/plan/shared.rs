@@ -17,25 +17,35 @@ pub struct Shared<T>(Arc<Inner<T>>);
 #[derive(Debug, Default)]
 struct Inner<T> {
     value: T,
-    /// The encoding under the first name that was asked for. Most values have only one name, and this field needs no lock.
-    first: OnceLock<XdsResource>,
-    /// The encodings under other names.
-    others: Mutex<Vec<XdsResource>>,
+    /// The first encoding that was asked for. Most values have only one, and this field needs no lock.
+    first: OnceLock<Encoding>,
+    others: Mutex<Vec<Encoding>>,
+}
+
+#[derive(Debug)]
+struct Encoding {
+    resource: XdsResource,
+    has_labels: bool,
 }
 
 impl<T> Shared<T> {
-    /// Returns the value, encoded as the resource `name`. `encode` runs once for each name. One value can have several names: an outbound
-    /// and an authorization check that call the same service share its endpoints, but each has a cluster of its own.
-    pub(crate) fn encoded(&self, name: &str, encode: impl Fn(&T) -> XdsResource) -> XdsResource {
-        let first = self.0.first.get_or_init(|| encode(&self.0.value));
-        if *first.name == *name {
-            return first.clone();
+    /// Returns the value, encoded as the resource `name`, with or without labels. `encode` runs once for each of these forms. One value can
+    /// have several names: an outbound and an authorization check that call the same service share its endpoints, but each has a cluster of its own.
+    pub(crate) fn encoded(&self, name: &str, has_labels: bool, encode: impl Fn(&T) -> XdsResource) -> XdsResource {
+        let is_wanted = |known: &&Encoding| *known.resource.name == *name && known.has_labels == has_labels;
+        let make = || Encoding {
+            resource: encode(&self.0.value),
+            has_labels,
+        };
+        if let Some(first) = Some(self.0.first.get_or_init(make)).filter(is_wanted) {
+            return first.resource.clone();
         }
         let mut others = self.0.others.lock();
-        let known = others.iter().find(|known| *known.name == *name).cloned();
+        let known = others.iter().find(is_wanted).map(|known| known.resource.clone());
         known.unwrap_or_else(|| {
-            let resource = encode(&self.0.value);
-            others.push(resource.clone());
+            let made = make();
+            let resource = made.resource.clone();
+            others.push(made);
             resource
         })
     }

@@ -237,7 +237,11 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
     let lookup = if request.ipv6_enabled || hds.is_some() { "ALL" } else { "V4_ONLY" };
     let ads = ads_cluster(hosts, bootstrap.port, lookup, filters);
     let quotas = cluster::beside(&ads);
+    // A watchdog wakes each thread twice within its shortest timeout, which is 200 ms by default. It only counts stalls. Source: Envoy,
+    // `source/server/guarddog_impl.cc`.
+    let watchdog = json!({"miss_timeout": "10s", "megamiss_timeout": "10s"});
     let mut config = json!({
+        "watchdogs": {"main_thread_watchdog": watchdog, "worker_watchdog": watchdog},
         "node": {
             "id": proxy.to_string(),
             "cluster": registered.labels.get(labels::WORKLOAD).map_or("unknown", String::as_str),

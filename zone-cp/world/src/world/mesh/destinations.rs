@@ -36,6 +36,7 @@ fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) ->
             .iter()
             .filter(is_lasting)
             .eq(b.resource.labels.iter().filter(is_lasting))
+        && instances::many(&a.resource.labels).is_some() == instances::many(&b.resource.labels).is_some()
         && a.resource.created == b.resource.created
         && takes_tls(a) == takes_tls(b)
         && of_cluster(&a.resource) == of_cluster(&b.resource)

@@ -18,6 +18,7 @@ fn endpoint(last: u8, node: &str) -> Endpoint {
         },
         other: None,
         lane: None,
+        copy: None,
         weight: 1,
         tags: BTreeMap::from([("node".to_owned(), node.to_owned())]),
     }
