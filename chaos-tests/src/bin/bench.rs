@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
-use ursa_bench::scale::{self, calls, clouds, cost, proxies, rollouts, start, traffic, watchers, zones};
+use ursa_bench::scale::{self, calls, clouds, cost, large, proxies, rollouts, start, traffic, watchers, zones};
 use ursa_bench::store::{Options, Part, member, run};
 
 /// Benchmarks the real programs on loopback, and compares them with the bare disk, etcd and Kuma.
@@ -95,6 +95,15 @@ enum Scale {
         /// The Envoy binary
         #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
         envoy: PathBuf,
+    },
+    /// Measure what the Pods of a large zone cost real sidecars and a real ingress
+    Large {
+        /// The Envoy binary
+        #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
+        envoy: PathBuf,
+        /// Compare the sidecars with those of version 0.4, whose programs are in this folder
+        #[arg(long, value_name = "FOLDER")]
+        old: Option<PathBuf>,
     },
     /// Measure the cost of a cross-zone call through three real Envoys
     Calls {
@@ -308,6 +317,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             services: vec![20, 1000, 5000],
             envoy,
         }),
+        Scale::Large { envoy, old } => scale::Part::Large(large::Options { envoy, old }),
         Scale::Calls { envoy, policy, rounds } => scale::Part::Calls(calls::Options {
             envoy,
             policies: policy,

@@ -7,6 +7,7 @@
 //! - [`watchers`]: a global control plane with many clients that watch a list
 //! - [`growth`]: a quick check that a single change costs no more in a larger zone
 //! - [`start`]: the memory and start time of a real sidecar in a mesh with many services
+//! - [`large`]: what the Pods of a large zone cost real sidecars and a real ingress
 //! - [`traffic`]: the cost of collecting call statistics, and how exact and up to date they are
 //! - [`calls`]: what a call from zone to zone costs, with real Envoys
 //! - [`clouds`]: the effect of network latency between nodes and zones
@@ -28,6 +29,7 @@ pub mod envoy;
 pub mod federation;
 pub mod growth;
 pub mod grpc;
+pub mod large;
 pub mod process;
 pub mod proxies;
 pub mod references;
@@ -71,6 +73,8 @@ pub enum Part {
     Cost(cost::Options),
     /// The cost of a sidecar among many services ([`start`]).
     Start(start::Options),
+    /// The cost of many Pods for real proxies ([`large`]).
+    Large(large::Options),
     /// The cost of collecting call statistics ([`traffic`]).
     Traffic(traffic::Options),
     /// The cost of a cross-zone call ([`calls`]).
@@ -91,6 +95,7 @@ impl Part {
             Self::Growth => "scale-growth",
             Self::Cost(_) => "scale-cost",
             Self::Start(_) => "scale-start",
+            Self::Large(_) => "scale-large",
             Self::Traffic(_) => "scale-traffic",
             Self::Calls(_) => "scale-calls",
             Self::Clouds(_) => "scale-clouds",
@@ -108,6 +113,7 @@ impl Part {
             Self::Growth => growth::LARGE,
             Self::Cost(options) => 2 * options.proxies,
             Self::Start(_) | Self::Calls(_) | Self::Clouds(_) | Self::Rollouts(_) => 1,
+            Self::Large(_) => large::CONNECTIONS,
             Self::Traffic(options) => (2 * most(&options.proxies)).max(4 * most(&options.services)),
         }
     }
@@ -132,6 +138,7 @@ pub async fn run(part: &Part, places: &Paths) -> anyhow::Result<bool> {
         Part::Growth => growth::run(&places.bin, &data, &mut report).await,
         Part::Cost(options) => cost::run(options, &places.bin, &data, &mut report).await,
         Part::Start(options) => start::run(options, &places.bin, &data, &mut report).await,
+        Part::Large(options) => Box::pin(large::run(options, &places.bin, &data, &mut report)).await,
         Part::Calls(options) => Box::pin(calls::run(options, &places.bin, &data, &mut report)).await,
         Part::Clouds(options) => clouds::run(options, &places.bin, &data, &mut report).await,
         Part::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,

@@ -47,6 +47,15 @@ impl EnvoyAdmin {
         Ok(Stats::parse(&answer.success()?.text()))
     }
 
+    /// Returns the bytes that Envoy has allocated on its heap.
+    ///
+    /// # Errors
+    /// If the socket does not answer.
+    pub async fn heap(&self) -> anyhow::Result<u64> {
+        let memory = self.api.get_json("/memory").await?;
+        Ok(memory["allocated"].as_str().context("Envoy names no allocated memory")?.parse()?)
+    }
+
     /// The URI names (SPIFFE IDs) of all certificates that this Envoy presents.
     ///
     /// # Errors

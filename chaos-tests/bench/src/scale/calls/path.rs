@@ -20,23 +20,27 @@ use crate::scale::traffic::caller::{pids, proxy, sidecar};
 use crate::store::usage::Usage;
 
 /// The proxies that a call passes, in that order.
-pub(super) const ENVOYS: [&str; 3] = ["caller", "ingress", "callee"];
+pub(crate) const ENVOYS: [&str; 3] = ["caller", "ingress", "callee"];
 
 /// The running programs of the call path. Dropping it stops them.
 #[derive(Debug)]
-pub(super) struct CallPath {
+pub(crate) struct CallPath {
     /// A client that calls the application directly, without proxies.
     pub(super) direct: Api,
-    pub(super) through_proxies: Api,
+    pub(crate) through_proxies: Api,
+    /// The zone of the caller, which is an instance of service 1.
+    pub(crate) east: ControlPlane,
+    /// The zone of the ingress and of the callee, which is an instance of service 0.
+    pub(crate) west: ControlPlane,
     envoys: [i32; 3],
-    _control_planes: (Federation, [ControlPlane; 2]),
+    _global: Federation,
     _application: JoinSet<std::io::Result<()>>,
 }
 
 impl CallPath {
     /// Starts the control planes and the proxies, and returns once a test call through the proxies succeeds. The global control plane gets
     /// `ip`, and the zones get the next two addresses.
-    pub(super) async fn start(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, policy: Option<&Value>) -> anyhow::Result<Self> {
+    pub(crate) async fn start(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, policy: Option<&Value>) -> anyhow::Result<Self> {
         let mut federation = Federation::start(bin, data, ip).await?;
         federation.global.make_mesh().await?;
         let allow = json!([{"spiffeID": {"type": "Prefix", "value": format!("spiffe://{MESH}.east.mesh.local/")}}]);
@@ -74,7 +78,9 @@ impl CallPath {
             direct: Api::new(Target::Tcp((west.ip, port::APPLICATION).into())),
             through_proxies,
             envoys: [pids(&east, caller)?.1, pids(&west, ingress)?.1, pids(&west, callee)?.1],
-            _control_planes: (federation, [east, west]),
+            east,
+            west,
+            _global: federation,
             _application: application,
         })
     }

@@ -1,0 +1,92 @@
+//! Measures a real sidecar while the service that it calls grows, and while nothing happens.
+use std::time::Duration;
+
+use tokio::time::Instant;
+use ursa_harness::processes::wait::pause_until;
+use ursa_harness::report::Report;
+
+use super::{Caller, KIB, Mesh, has_hosts, store_pods};
+use crate::scale::traffic::caller::{all_ran, pids};
+
+/// The service in the caller's own zone. It has one real instance.
+const SERVICE: usize = 1;
+/// Number of Pods whose memory is measured.
+const PODS: usize = 1000;
+/// Duration of the measurement without calls and changes.
+const IDLE: Duration = Duration::from_secs(60);
+
+/// One figure of a sidecar, with its highest allowed ratio to the figure of version 0.4.
+struct Figure {
+    name: &'static str,
+    unit: &'static str,
+    limit: f64,
+}
+
+const FIGURES: [Figure; 3] = [
+    // The aim is 0.7. Most of what is left reads Envoy's counters, so that an alarm comes within seconds.
+    Figure {
+        name: "processor time while idle",
+        unit: "% of a core",
+        limit: 0.85,
+    },
+    Figure {
+        name: "update for the 101st Pod",
+        unit: "KiB",
+        limit: 0.1,
+    },
+    Figure {
+        name: "memory for each Pod",
+        unit: "KiB",
+        limit: 0.1,
+    },
+];
+
+pub(super) async fn measure(mesh: &Mesh<'_>, old: Option<&Mesh<'_>>, report: &mut Report) -> anyhow::Result<()> {
+    let mut callers = Vec::new();
+    for mesh in [mesh].into_iter().chain(old) {
+        callers.push((mesh, mesh.caller(0, "east", SERVICE).await?));
+    }
+    // Both builds idle at the same time, so they share the machine's noise.
+    let before = callers.iter().map(ran).collect::<anyhow::Result<Vec<_>>>()?;
+    pause_until(Instant::now() + IDLE).await;
+    let after = callers.iter().map(ran).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut measured = Vec::new();
+    for ((mesh, caller), (before, after)) in callers.iter().zip(before.into_iter().zip(after)) {
+        let (update, memory) = grow(mesh, caller).await?;
+        measured.push([100.0 * (after - before) / IDLE.as_secs_f64(), update, memory]);
+    }
+    for (n, Figure { name, unit, limit }) in FIGURES.iter().enumerate() {
+        let mut values = measured.iter().filter_map(|figures| figures.get(n));
+        let Some(new) = values.next() else { continue };
+        report.fact(name, format!("{new:.2} {unit}"));
+        report.about(name, *new);
+        if let Some(old) = values.next() {
+            let detail = format!("{:.3}; 0.4 takes {old:.2} {unit}", new / old);
+            report.check(&format!("{name}: at most {limit} of 0.4"), new / old <= *limit, detail);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the seconds that a caller's `dataplane` and Envoy have run.
+fn ran((mesh, caller): &(&Mesh<'_>, Caller)) -> anyhow::Result<f64> {
+    let (program, envoy) = pids(&mesh.path.east, &caller.name)?;
+    Ok(all_ran(program)? + all_ran(envoy)?)
+}
+
+/// Adds Pods to the called service. Returns the size of the update for the 101st Pod, and Envoy's heap for each further Pod, both in KiB.
+async fn grow(mesh: &Mesh<'_>, caller: &Caller) -> anyhow::Result<(f64, f64)> {
+    let mut instances = 1;
+    let mut grow_to = async |wanted: usize| {
+        store_pods(&mesh.path.east, instances..wanted, |_| SERVICE).await?;
+        instances = wanted;
+        has_hosts(&caller.admin, wanted).await?;
+        let stats = caller.admin.stats().await?;
+        let received = stats.sum(|name| name == "cluster.system_ads.upstream_cx_rx_bytes_total");
+        anyhow::Ok((received as f64 / KIB, caller.admin.heap().await? as f64 / KIB))
+    };
+    let (received_before, _) = grow_to(100).await?;
+    let (received, heap_before) = grow_to(101).await?;
+    let (_, heap) = grow_to(101 + PODS).await?;
+    Ok((received - received_before, (heap - heap_before) / PODS as f64))
+}
