@@ -25,7 +25,7 @@ static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C ta
 cluster_tests = built=$$($(CARGO) build --locked --test cluster --message-format json-render-diagnostics | \
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'); cp --remove-destination "$$built" $(TARGET)/debug/cluster-tests
 
-.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-upgrade test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
+.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start bench-large images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-upgrade test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 # A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
 help:
@@ -225,6 +225,11 @@ bench-clouds: prerequisites envoy ## bench: writes, fail-over and calls at round
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
 	@exec $(TARGET)/release/bench scale clouds --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ROUND_TRIPS),--round-trips $(ROUND_TRIPS))
 
+bench-large: prerequisites envoy ## bench: what 10,000 Pods cost real sidecars and a real ingress | OLD=folder compares with the programs of 0.4
+	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
+	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
+	@ulimit -Sn hard; exec $(TARGET)/release/bench scale large --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(OLD),--old "$(OLD)")
+
 bench-start: prerequisites envoy ## bench: memory, start and first calls of a real sidecar among 20, 1,000 and 5,000 services
 	$(CARGO) build --release --locked -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin zone-cp --bin dataplane --bin bench
 	@exec $(TARGET)/release/bench scale start --out $(TARGET)/bench --envoy "$(envoy_bin)"
@@ -358,22 +363,32 @@ vm-bundle: envoy ## package: build the packages and the installer for virtual ma
 	@$(if $(VERSION),VERSION="$(VERSION)") deploy/vm/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/vm "$(envoy_bin)"
 
 LAST_RELEASE := 8a81954
+last_release = $(abspath $(TARGET))/last-release
+from_last_release = OLD_SOURCE="$(last_release)/source" OLD_PROGRAMS="$(abspath $(or $(OLD),$(last_release)/debug))"
 machine_programs := --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 
 test-vm: prerequisites envoy ## test: test the installer on Debian 12 and 13 machines that it starts and stops | SUITE=trixie tests only one
 	$(unless_given)$(CARGO) build --locked $(machine_programs)
 	@deploy/test-bed/vms/all.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-vm
 
-test-upgrade: prerequisites envoy ## test: upgrade machines from the last release, go back, and roll out sidecars under calls; needs root | OLD=folder has that release's programs
+# The CNI plugin is built last, as for images.
+test-upgrade: prerequisites envoy ## test: upgrade machines and clusters from the last release under calls, and go back; needs root | ON=machines or clusters; OLD=folder has that release's programs
+	$(unless_given)$(CARGO) build --locked $(machine_programs)
+	$(unless_given)$(call static_plugin)
+	@rm -rf $(last_release)/source && mkdir -p $(last_release)/source
+	git archive $(LAST_RELEASE) | tar -x -C $(last_release)/source
+ifeq ($(OLD),)
+	cd $(last_release)/source && export CARGO_TARGET_DIR=.. && $(CARGO) build --locked $(machine_programs) && $(call static_plugin)
+endif
+ifneq ($(ON),clusters)
 	@.ci/prerequisites apps
 	@deploy/test-bed/vms/build.sh bookworm
-	$(unless_given)$(CARGO) build --locked $(machine_programs)
-ifeq ($(OLD),)
-	@rm -rf $(TARGET)/last-release/source && mkdir -p $(TARGET)/last-release/source
-	git archive $(LAST_RELEASE) | tar -x -C $(TARGET)/last-release/source
-	cd $(TARGET)/last-release/source && CARGO_TARGET_DIR=.. $(CARGO) build --locked $(machine_programs)
+	@$(from_last_release) deploy/test-bed/vms/upgrade.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-upgrade/machines
 endif
-	@RELEASE=$(LAST_RELEASE) deploy/test-bed/vms/upgrade.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-upgrade $(or $(OLD),$(TARGET)/last-release/debug)
+ifneq ($(ON),machines)
+	@$(BED)/build.sh
+	@$(from_last_release) CHECKS=upgrade $(BED)/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-upgrade/clusters
+endif
 
 demo-vm: prerequisites envoy ## demo: a mesh of two zones of virtual machines | CHECK=1 tests it instead
 	@deploy/test-bed/vms/build.sh $(SUITE)

@@ -3,7 +3,7 @@
 #
 # In:    KUBECONFIGS="one two", kubectl, helm and curl. The clusters reach each other's Services of type LoadBalancer, and so does this machine. They
 #        have the images IMAGE (localhost/ursa:VERSION) and SIDECAR (localhost/ursa-proxy:VERSION), and get SHELL_IMAGE (busybox:1). VALUES="--set a=b" are
-#        for the global.
+#        for the global. FIRST_CHARTS names another folder of charts to install from.
 # Note:  the global control plane is in the first cluster. All is in namespaces that begin with NAMESPACE (ursa-check), which are removed first and
 #        last; KEEP=1 leaves them. A cluster that has a mesh already is refused.
 read -r first second <<<"${KUBECONFIGS:-}"
@@ -52,7 +52,7 @@ balancer() { address=$(k get service ursa-global -o 'jsonpath={.status.loadBalan
 
 clean
 # shellcheck disable=SC2086  # VALUES holds several words
-helm install ursa "$charts/ursa-global" -n "$NAMESPACE" --create-namespace --set "$image,replicas=1,zones={east,west},storage.size=1Gi" \
+helm install ursa "${FIRST_CHARTS:-$charts}/ursa-global" -n "$NAMESPACE" --create-namespace --set "$image,replicas=1,zones={east,west},storage.size=1Gi" \
   --set api.service.type=LoadBalancer $VALUES >"$out/helm.log"
 check "the global control plane has an address" balancer
 global=$address
@@ -69,7 +69,7 @@ install_zone() {
     kubectl -n "$zone" create secret generic $objects --from-literal "address=ursa-global.$NAMESPACE.svc:5682" --from-literal "ca.crt=$(secret ursa-admin-token ca.crt)" \
       --from-literal "token=$(api POST /tokens/user '{"name": "git", "groups": [], "validFor": "24h"}')" >/dev/null
   fi
-  helm install ursa "$charts/ursa-zone" -n "$zone" --set "$image,controlPlane.zone=$1,join.existingSecret=ursa-join-$1,globalObjects.existingSecret=$objects" \
+  helm install ursa "${FIRST_CHARTS:-$charts}/ursa-zone" -n "$zone" --set "$image,controlPlane.zone=$1,join.existingSecret=ursa-join-$1,globalObjects.existingSecret=$objects" \
     --set "dataPlane.image.repository=${SIDECAR%:*},dataPlane.image.tag=${SIDECAR##*:}" >"$out/helm.log"
 }
 for name in east west; do check "  and made the Secret of zone $name" k get secret "ursa-join-$name"; done

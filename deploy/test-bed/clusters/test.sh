@@ -5,7 +5,7 @@
 #   test.sh PROGRAMS ENVOY [OUT]        `make test-kubernetes` calls it
 #
 # In:    PROGRAMS, the folder with the programs of Ursa, chaos and cluster-tests among them; what build.sh made. CHECKS="zone zones" leaves out the others.
-#        The checks cert-manager, nodes, global-objects, canary and multi-cluster-services run only if CHECKS names them.
+#        The checks cert-manager, nodes, global-objects, canary, multi-cluster-services and upgrade run only if CHECKS names them.
 #        The check zone is chaos-tests/cluster/run.sh, and TEST chooses among its tests. CLUSTER=N runs zone, cni, cert-manager and nodes in cluster N.
 # Out:   a line for each check; last line `N passed, N failed`. Exit 0 if nothing failed.
 # Note:  it starts the clusters that the checks need. Those that ran before go on, the others are taken down again. KEEP=1 leaves them, and what was
@@ -25,7 +25,7 @@ for check in $CHECKS; do
     zone | cni | cert-manager) clusters+=("$CLUSTER") ;;
     nodes) clusters+=("$CLUSTER") && export NODES=2 ;;
     global | docs) clusters+=(2) ;;
-    zones | global-objects | canary | multi-cluster-services) clusters+=(1 2) ;;
+    zones | global-objects | canary | multi-cluster-services | upgrade) clusters+=(1 2) ;;
     *) die "CHECKS names '$check', which is no check" ;;
   esac
 done
@@ -89,6 +89,7 @@ in_both() { KEEP=${KEEP:-$([ ${#started[@]} != ${#clusters[@]} ] || echo 1)} KUB
 zones() { in_both "$charts/check-zones.sh" "$out/zones"; }
 global-objects() { in_both "$charts/check-global-objects.sh" "$out/global-objects"; }
 canary() { in_both "$charts/check-canary.sh" "$out/canary"; }
+upgrade() { "$HERE/last-release.sh" "$envoy" "$out/last-release" && PROGRAMS=$programs in_both "$charts/check-upgrade.sh" "$out/upgrade"; }
 multi-cluster-services() {
   # The check runs in a network that reaches no module proxy.
   go_for_tests -C "$HERE/../multi-cluster-services" list -deps -test . >/dev/null || return
@@ -112,6 +113,6 @@ chosen() {
 chosen global docs &
 chosen zone cni cert-manager nodes &
 wait
-chosen zones global-objects canary multi-cluster-services &
+chosen zones global-objects canary multi-cluster-services upgrade &
 wait
 tail -qn 1 "$out"/*.log | awk '{ passed += $1; failed += $3 } END { printf "\n%d passed, %d failed\n", passed, failed; exit passed == 0 || failed > 0 }'

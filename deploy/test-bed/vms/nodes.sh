@@ -28,8 +28,12 @@ connected() { on "$1" curl -sf http://127.0.0.1:5680/metrics | grep -E "^xds_con
 # The active node's API opens a moment after its election.
 learns() { on "$other" ursactl vm renew 2>&1 | grep "names all nodes"; }
 
+global "$api/changesets" >/dev/null -d '[{"type": "MeshIdentity", "mesh": "default", "name": "identity", "spec": {"selector": {"dataplane": {"matchLabels": {}}},
+    "provider": {"type": "Bundled", "bundled": {"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}}}}},
+  {"type": "MeshTrafficPermission", "mesh": "default", "name": "callers",
+    "spec": {"rules": [{"default": {"allow": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]}}]}}]'
 enrol east | give "$zone"
-check "a machine becomes a zone" "This machine is the zone east.*exit 0" install "$zone"
+check "a machine becomes a zone" "This machine is the zone east.*exit 0" install "$zone" --production
 serve "$other" 9000
 on "$zone" ursactl vm invite db 2>/dev/null | give "$other"
 check "a service joins while there is one machine" "db is in the mesh default.*exit 0" install "$other" --port 9000 --protocol http
@@ -37,7 +41,7 @@ for name in "${more[@]}"; do
   # The third machine's first token is lost: who has not joined can be invited again.
   [ "$name" = "$second" ] || on "$zone" ursactl vm invite-node "$(address "$name")" >/dev/null 2>"$out/invite.log"
   on "$zone" ursactl vm invite-node "$(address "$name")" 2>"$out/invite.log" | give "$name"
-  check "$name shares it" "This machine is the zone east.*exit 0" install "$name"
+  check "$name shares it" "This machine is the zone east.*exit 0" install "$name" --production
 done
 check "an address is used once" "is a node of this control plane already.*exit 3" on "$zone" ursactl vm invite-node "$(address "$second")"
 # The service knows only the first machine, which must pass its requests on.
@@ -53,6 +57,7 @@ check "an invitation made on the second machine knows the third" "$(address "$th
 serve "$second" 8080
 check "so does one beside it" "web is in the mesh default.*exit 0" on "$second" ursactl vm add-workload web --port 8080 --protocol http
 check "they call each other by name" "called by.*exit 0" comes by_name "$second" db 9000
+check "the zone passes the production checklist" "survives the loss of a node.*exit 0" comes on "$zone" ursactl check --production
 
 leader=$(active "$second")
 for name in "$zone" "${more[@]}"; do [ "$(on "$name" curl -sf http://127.0.0.1:5680/cluster | grep -o '"nodeId":[0-9]*')" != "\"nodeId\":$leader" ] || break; done

@@ -2,28 +2,27 @@
 # Installs the last release on machines, upgrades it by the manual's commands, goes back, and upgrades again. Then rolls out new sidecars under HTTP, gRPC and
 # PostgreSQL calls: none may fail, and a PostgreSQL session must stay open.
 #
-#   upgrade.sh PROGRAMS ENVOY OUT OLD        `make test-upgrade` calls it
+#   upgrade.sh PROGRAMS ENVOY OUT        `make test-upgrade` calls it
 #
-# In:    OLD, the folder with the programs of the release; the history of Git, for its packaging. Needs what `.ci/prerequisites apps` installs.
+# In:    OLD_SOURCE and OLD_PROGRAMS, the folders with the source and the programs of the release. Needs what `.ci/prerequisites apps` installs.
 # Out and note: as for test.sh.
 # shellcheck disable=SC2016 # Other programs expand these texts.
 set -uo pipefail
-: "${LAN_NS:=vm-test}" "${LAN:=198.18.99}" "${RELEASE:?the commit of the last release}"
+: "${LAN_NS:=vm-test}" "${LAN:=198.18.99}" "${OLD_SOURCE:?}" "${OLD_PROGRAMS:?}"
 # shellcheck source=deploy/test-bed/vms/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-[ $# = 4 ] || usage
+[ $# = 3 ] || usage
 as_root "$@"
 mkdir -p "$3"
-new=$(realpath "$1") old=$(realpath "$4") BUNDLES=$(realpath "$3")/bundles source=$(realpath "$3")/source
-rm -rf "$BUNDLES" "$source"
-mkdir "$source"
-git -C "$HERE/../../.." archive "$RELEASE" .ci deploy LICENSE Cargo.toml | tar -x -C "$source" || exit
-KINDS=deb VERSION=1.0.0 "$source/deploy/vm/build.sh" "$old" "$BUNDLES" "$2" >/dev/null || exit
-PATH=$PATH:/usr/local/go/bin CGO_ENABLED=0 go -C "$HERE/../apps" build -buildvcs=false -o "$source/grpc" . || exit
+new=$(realpath "$1") old=$OLD_PROGRAMS BUNDLES=$(realpath "$3")/bundles work=$(realpath "$3")/work
+rm -rf "$BUNDLES" "$work"
+mkdir "$work"
+KINDS=deb VERSION=1.0.0 "$OLD_SOURCE/deploy/vm/build.sh" "$old" "$BUNDLES" "$2" >/dev/null || exit
+PATH=$PATH:/usr/local/go/bin CGO_ENABLED=0 go -C "$HERE/../apps" build -buildvcs=false -o "$work/grpc" . || exit
 PATH=$PATH:$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -1)
 set -- "$old" "$2" "$3"
-zone=it-zone other=it-db client=it-client orders=it-orders
-more=("$client" "$orders") services=("$other" "$client" "$orders")
+zone=it-zone other=it-db client=it-client orders=it-orders twin=it-twin
+more=("$client" "$orders" "$twin") services=("$other" "$client" "$orders")
 # shellcheck source=deploy/test-bed/vms/checks.sh
 source "$HERE/checks.sh"
 : "${api:?}"
@@ -43,12 +42,16 @@ versions() { version "$other" && version "$client" && version "$orders"; }
 # beside MACHINE COMMAND...: runs a program of this host in the machine's network.
 beside() { nsenter --net="/run/netns/vm-$1" "${@:2}"; }
 sql() { beside "$client" psql -XAt -v ON_ERROR_STOP=1 -h "$database" -U postgres "$@"; }
-calls_work() { by_name "$other" shop 8080 && on "$client" /root/grpc call orders.svc.mesh.local:9001 && sql -c 'select 1'; }
+call_shop() { by_name "$other" shop 8080; }
+call_orders() { on "$client" /root/grpc call orders.svc.mesh.local:9001; }
+call_db() { sql -c 'select 1'; }
+calls_work() { call_shop && call_orders && call_db; }
+# start_calls [COMMAND]
 start_calls() {
   : >"$out/calls"
   touch "$out/calling"
   while [ -e "$out/calling" ]; do
-    if said=$(calls_work 2>&1); then echo ok; else echo "$(date +%T) $said"; fi
+    if said=$("${1:-calls_work}" 2>&1); then echo ok; else echo "$(date +%T) $said"; fi
   done >>"$out/calls" &
   calling=$!
   # A rollout compares with the calls before it.
@@ -70,6 +73,17 @@ stage() {
   local name
   for name in "${services[@]}"; do send "$name" "$1" && on "$name" ursactl vm stage "/root/$1.tar.gz" || return; done
 }
+# upgrade_beside_twin MACHINE SERVICE PORT PROTOCOL: a sidecar of the release cannot restart hot, so a second instance takes its calls.
+upgrade_beside_twin() {
+  on "$zone" ursactl vm invite "$2" 2>/dev/null | give "$twin"
+  check "$2 gets a second instance" "$2 is in the mesh default.*exit 0" install "$twin" --port "$3" --protocol "$4"
+  start_calls "call_$2"
+  check "the first one is upgraded" "Version 1.1.0 runs.*exit 0" on "$1" ursactl vm upgrade /root/1.1.0.tar.gz
+  check "goes back, and says that connections close" "cannot restart hot.*Version 1.0.0 runs again.*exit 0" on "$1" ursactl vm rollback
+  check "and is upgraded again" "Version 1.1.0 runs.*exit 0" on "$1" ursactl vm upgrade /root/1.1.0.tar.gz
+  check "the second one leaves" "Ursa is removed.*exit 0" on "$twin" ursactl vm uninstall --yes
+  judge_calls "no call to $2 has failed"
+}
 says() { ctl rollout status upgrade-proxies | grep -E "$1"; }
 
 # --- The last release ---------------------------------------------------------------------------------------------------
@@ -82,24 +96,26 @@ ctl apply -f - >/dev/null <<'YAML'
 ---
 {type: MeshTrafficPermission, name: callers, spec: {rules: [{default: {allow: [{spiffeID: {type: Prefix, value: "spiffe://default."}}]}}]}}
 YAML
-for name in "${services[@]}"; do on "$name" sh -c 'cat >/root/grpc && chmod +x /root/grpc' <"$source/grpc"; done
+for name in "${services[@]}" "$twin"; do on "$name" sh -c 'cat >/root/grpc && chmod +x /root/grpc' <"$work/grpc"; done
 serve "$other" 9000
-serve "$client" 8080
-on "$orders" systemd-run -q --unit grpc /root/grpc serve :9001
-data=$(mktemp -d)
+for name in "$client" "$twin"; do serve "$name" 8080; done
+for name in "$orders" "$twin"; do on "$name" systemd-run -q --unit grpc /root/grpc serve :9001; done
+data=$(mktemp -d) servers=()
 chown 65534 "$data"
 nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups env -C /)
-"${nobody[@]}" initdb --no-sync -U postgres -A trust --locale C "$data" >/dev/null && echo 'host all all all trust' >>"$data/pg_hba.conf"
-nsenter --net="/run/netns/vm-$other" "${nobody[@]}" postgres -D "$data" -h '*' -k '' >"$out/postgres.log" 2>&1 &
-postgres=$!
-stop_database() {
+for name in "$other" "$twin"; do
+  "${nobody[@]}" initdb --no-sync -U postgres -A trust --locale C "$data/$name" >/dev/null && echo 'host all all all trust' >>"$data/$name/pg_hba.conf"
+  nsenter --net="/run/netns/vm-$name" "${nobody[@]}" postgres -D "$data/$name" -h '*' -k '' >"$out/postgres-$name.log" 2>&1 &
+  servers+=($!)
+done
+stop_databases() {
   local status=$?
   rm -f "$out/calling"
-  kill -INT "$postgres" && wait "$postgres"
+  kill -INT "${servers[@]}" && wait "${servers[@]}"
   rm -rf "$data"
   return "$status"
 }
-trap 'stop_database; finish' EXIT
+trap 'stop_databases; finish' EXIT
 on "$zone" ursactl vm invite db 2>/dev/null | give "$other"
 check "with a database" "db is in the mesh default.*exit 0" install "$other" --port 5432
 on "$zone" ursactl vm invite shop 2>/dev/null | give "$client"
@@ -124,19 +140,17 @@ restart_global "$new"
 check "and is upgraded again" "Version 1.1.0 runs.*exit 0" on "$zone" ursactl vm upgrade /root/1.1.0.tar.gz
 judge_calls "no call has failed while the control planes changed"
 
-# A sidecar of the release cannot restart hot, so its only instance loses calls here.
-for name in "${services[@]}"; do check "$name is upgraded" "Version 1.1.0 runs.*exit 0" on "$name" ursactl vm upgrade /root/1.1.0.tar.gz; done
-check "a sidecar goes back, and says that connections close" "cannot restart hot.*Version 1.0.0 runs again.*exit 0" on "$other" ursactl vm rollback
-check "and is upgraded again" "Version 1.1.0 runs.*exit 0" on "$other" ursactl vm upgrade /root/1.1.0.tar.gz
-check "calls work" "exit 0" comes calls_work
+upgrade_beside_twin "$other" db 5432 tcp
+upgrade_beside_twin "$client" shop 8080 http
+upgrade_beside_twin "$orders" orders 9001 grpc
 
 # --- Sidecars in waves --------------------------------------------------------------------------------------------------
 
 bundle 1.2.0 "$new" >/dev/null
 # The packaging looks for the version of the C library in each program.
 printf '#!/bin/sh\n# GLIBC_2.17\ncase $1 in --version) echo "%s" ;; --hot-restart-version) echo %s ;; *) echo broken >&2; exit 1 ;; esac\n' \
-  "$("$envoy" --version | grep version)" "$("$envoy" --hot-restart-version 2>&1)" >"$source/envoy"
-envoy=$source/envoy bundle 1.3.0 "$new" >/dev/null
+  "$("$envoy" --version | grep version)" "$("$envoy" --hot-restart-version 2>&1)" >"$work/envoy"
+envoy=$work/envoy bundle 1.3.0 "$new" >/dev/null
 yes 'select pg_backend_pid(), pg_sleep(0.2);' | sql >"$out/session" 2>&1 &
 start_calls
 check "nothing happens without a staged bundle" "up to date.*vm stage.*exit [1-9]" roll_out
