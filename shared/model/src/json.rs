@@ -66,9 +66,9 @@ fn objects(value: &Value, depth: usize) -> Option<u64> {
 impl Json {
     fn new(value: Cow<'_, Value>) -> Self {
         let length = length(&value);
-        // Store the value as text only if that saves memory. A value with a single JSON object, such as a secret, stays a `Value` tree:
-        // that tree is hardly larger than the text, and needs no parsing.
-        let is_smaller = objects(&value, MAX_TEXT_DEPTH).is_some_and(|objects| objects > 1 && objects * NODE > length);
+        // Store the value as text only if that halves its memory. A long secret stays a `Value` tree: that tree is hardly larger than the
+        // text, and needs no parsing.
+        let is_smaller = objects(&value, MAX_TEXT_DEPTH).is_some_and(|objects| objects * NODE > length);
         let (text, tree) = match is_smaller.then(|| serde_json::to_string(&value)) {
             // Copy the text into an allocation of the exact size. Shrinking the string's own buffer might not free any memory.
             Some(Ok(text)) => (text.as_str().into(), OnceLock::new()),

@@ -1,8 +1,8 @@
 //! A ring buffer that records when each store revision reached each stage of propagation (committed, sent to a zone, pushed to a proxy and
 //! so on). The entries of several processes together give the end-to-end latency of a change.
 //!
-//! The entries are served at `GET /stages?since=` on the diagnostics port. Recording is fast, and the buffer has a fixed size. When it is
-//! full, the oldest entry is dropped, and readers can detect the gap.
+//! The entries are served at `GET /stages?since=` on the diagnostics port. Recording is fast, and the buffer has a size limit. The oldest
+//! entries are dropped when it is full, or when they are old and there are many. Readers can detect the gap.
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -24,6 +24,11 @@ pub const BUILT: &str = "built";
 pub const PUSHED: &str = "pushed";
 /// The proxy's Envoy acknowledged the config.
 pub const ACKED: &str = "acked";
+
+/// Number of entries that are kept however old they are.
+const ALWAYS_KEPT: usize = 2048;
+/// Age after which further entries are dropped, in nanoseconds. A quiet process would otherwise grow for weeks, until its buffer is full.
+const KEPT_NS: u64 = 5 * 60 * 1_000_000_000;
 
 /// A record of the time at which a store revision reached one stage of propagation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -80,7 +85,8 @@ impl Stages {
             Some(last) if *last.history == *history => last.history.clone(),
             _ => history.into(),
         };
-        if ring.entries.len() == ring.capacity {
+        let is_old = |entry: &StageEntry| at_unix_ns.saturating_sub(entry.at_unix_ns) > KEPT_NS;
+        while ring.entries.len() >= ring.capacity || (ring.entries.len() >= ALWAYS_KEPT && ring.entries.front().is_some_and(is_old)) {
             ring.entries.pop_front();
         }
         let seq = ring.next_seq;
@@ -120,6 +126,16 @@ impl Default for Stages {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn of_many_entries_only_the_recent_ones_stay() {
+        let stages = Stages::new(4 * ALWAYS_KEPT);
+        (0..3 * ALWAYS_KEPT).for_each(|_| stages.record_at(SENT, "h", 1, "", 0));
+        stages.record_at(SENT, "h", 2, "", KEPT_NS);
+        assert_eq!(stages.since(0).1.len(), 3 * ALWAYS_KEPT + 1);
+        stages.record_at(SENT, "h", 3, "", KEPT_NS + 1);
+        assert_eq!(stages.since(0).1.len(), ALWAYS_KEPT);
+    }
 
     #[test]
     fn entries_come_back_in_order_and_from_where_the_reader_was() {

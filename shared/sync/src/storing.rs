@@ -45,7 +45,7 @@ pub(crate) trait Guard: Sync {
 /// running attempt. If `lost` returns true, no further attempt is made. This is also checked before the first attempt.
 pub(crate) async fn propose(
     sink: &dyn Sink,
-    set: Changeset,
+    set: &Changeset,
     cancel: &CancellationToken,
     guard: Option<&dyn Guard>,
 ) -> Result<Applied, SinkError> {
@@ -105,13 +105,13 @@ pub(crate) async fn store(
         left.push_back(Vec::new());
     }
     let mut refused = Vec::new();
-    while let Some(mut ops) = left.pop_front() {
-        let mut set = changeset(ops.clone(), actor);
+    while let Some(ops) = left.pop_front() {
+        let mut set = changeset(ops, actor);
         set.global = global.filter(|_| left.is_empty());
         let stored = loop {
             let stored = match guard {
-                Some(guard) => guarded(sink, set.clone(), cancel, guard).await,
-                None => propose(sink, set.clone(), cancel, None).await,
+                Some(guard) => guarded(sink, &mut set, cancel, guard).await,
+                None => propose(sink, &set, cancel, None).await,
             };
             match stored {
                 // Keep the stream open and retry, because reconnecting to another node would not free any space.
@@ -121,6 +121,7 @@ pub(crate) async fn store(
                 stored => break stored,
             }
         };
+        let mut ops = set.ops;
         match stored {
             Ok(applied) => refused.extend(ops.iter().zip(&applied.results).filter_map(|(op, result)| match result {
                 OpResult::Refused(why) => Some((op.key().clone(), why.to_string())),
@@ -143,15 +144,17 @@ pub(crate) async fn store(
     Ok(refused)
 }
 
-/// Like [`propose`], with the guard's op first. That op is rebuilt when another writer changed the resource that it checks.
-async fn guarded(sink: &dyn Sink, set: Changeset, cancel: &CancellationToken, guard: &dyn Guard) -> Result<Applied, SinkError> {
+/// Like [`propose`], with the guard's op first. That op is rebuilt when another writer changed the resource that it checks. On
+/// return, `set` has the same ops as before.
+async fn guarded(sink: &dyn Sink, set: &mut Changeset, cancel: &CancellationToken, guard: &dyn Guard) -> Result<Applied, SinkError> {
     for _ in 0..RACES {
         let condition = guard.op().map_err(SinkError::Unavailable)?;
-        let mut set = set.clone();
         set.id = RequestId(uuid::Uuid::new_v4().as_u128());
         set.mode = Mode::Guarded;
         set.ops.insert(0, condition);
-        let mut applied = propose(sink, set, cancel, Some(guard)).await?;
+        let proposed = propose(sink, set, cancel, Some(guard)).await;
+        set.ops.remove(0);
+        let mut applied = proposed?;
         if applied.rejected.is_none() {
             if !applied.results.is_empty() {
                 applied.results.remove(0);
@@ -267,7 +270,7 @@ mod tests {
     async fn first_words_that_find_no_room_are_told_so() {
         let sink = Full(Memory::new(Role::Global, 1), u32::MAX.into());
         let set = changeset(piece("a"), "");
-        let refused = propose(&sink, set, &CancellationToken::new(), None).await.unwrap_err();
+        let refused = propose(&sink, &set, &CancellationToken::new(), None).await.unwrap_err();
         assert_eq!(status(&refused).code(), tonic::Code::ResourceExhausted);
         let cancel = CancellationToken::new();
         cancel.cancel();

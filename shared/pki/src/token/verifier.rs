@@ -8,19 +8,49 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use time::OffsetDateTime;
+use time::{Duration, OffsetDateTime};
 
 use super::{Claims, Error, KeysAndRevocations, Validated, validate};
 
 /// Maximum number of cached tokens per verifier: two each for 10,000 proxies. A full cache is cleared.
 const MAX_CACHED: usize = 20_000;
+/// How long an unused token stays cached at least. Each Pod has its own token, so most tokens are never seen again.
+const UNUSED: Duration = Duration::minutes(2);
 
 /// Verifies tokens against a fixed set of keys and revocations, and caches the tokens that it accepts.
 pub struct Verifier<C> {
     version: Version,
     known: KeysAndRevocations,
-    /// The accepted tokens, by their SHA-256.
-    accepted: Mutex<HashMap<[u8; 32], Validated<C>>>,
+    accepted: Mutex<Accepted<C>>,
+}
+
+/// The accepted tokens, by their SHA-256, each with the time of its last use.
+struct Accepted<C> {
+    tokens: HashMap<[u8; 32], (Validated<C>, OffsetDateTime)>,
+    /// When unused tokens were last dropped.
+    swept: OffsetDateTime,
+}
+
+impl<C> Default for Accepted<C> {
+    fn default() -> Self {
+        Self {
+            tokens: HashMap::new(),
+            swept: OffsetDateTime::UNIX_EPOCH,
+        }
+    }
+}
+
+impl<C> Accepted<C> {
+    fn insert(&mut self, digest: [u8; 32], valid: Validated<C>, now: OffsetDateTime) {
+        if (now - self.swept).abs() > UNUSED {
+            self.tokens.retain(|_, (_, used)| now - *used <= UNUSED);
+            self.swept = now;
+        }
+        if self.tokens.len() >= MAX_CACHED {
+            self.tokens.clear();
+        }
+        self.tokens.insert(digest, (valid, now));
+    }
 }
 
 impl<C: Claims + Clone> Verifier<C> {
@@ -34,15 +64,18 @@ impl<C: Claims + Clone> Verifier<C> {
     /// Fails as [`validate`] does.
     pub fn validate(&self, token: &str, now: OffsetDateTime) -> Result<Validated<C>, Error> {
         let digest: [u8; 32] = Sha256::digest(token).into();
-        if let Some(valid) = self.accepted.lock().get(&digest).filter(|valid| now < valid.expires_at) {
+        if let Some((valid, used)) = self
+            .accepted
+            .lock()
+            .tokens
+            .get_mut(&digest)
+            .filter(|(valid, _)| now < valid.expires_at)
+        {
+            *used = now;
             return Ok(valid.clone());
         }
         let valid = validate::<C>(token, &self.known.keys, &self.known.revoked, now)?;
-        let mut accepted = self.accepted.lock();
-        if accepted.len() >= MAX_CACHED {
-            accepted.clear();
-        }
-        accepted.insert(digest, valid.clone());
+        self.accepted.lock().insert(digest, valid.clone(), now);
         Ok(valid)
     }
 }
@@ -96,5 +129,26 @@ impl<C> fmt::Debug for Verifiers<C> {
 impl<C> fmt::Debug for Verifier<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Verifier").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tokens_of_pods_that_are_gone_leave_the_cache() {
+        let mut accepted = Accepted::default();
+        for pod in 0..=u8::MAX {
+            let now = OffsetDateTime::UNIX_EPOCH + Duration::minutes(pod.into());
+            let valid = Validated {
+                claims: (),
+                jti: String::new(),
+                key_id: String::new(),
+                expires_at: now + Duration::days(1),
+            };
+            accepted.insert([pod; 32], valid, now);
+            assert!(accepted.tokens.len() <= 5 && accepted.tokens.contains_key(&[pod.saturating_sub(2); 32]));
+        }
     }
 }

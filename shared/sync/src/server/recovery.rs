@@ -84,7 +84,7 @@ impl RecoveryKits for KdsServer {
         if !ops.is_empty() {
             down::ensure_zone(&self.inner, &caller).await?;
             let (sink, cancel) = (self.inner.parts.sink.as_ref(), self.inner.parts.tasks.cancel_token());
-            let saved = storing::propose(sink, storing::changeset(ops, caller.zone.as_str()), &cancel, None).await;
+            let saved = storing::propose(sink, &storing::changeset(ops, caller.zone.as_str()), &cancel, None).await;
             saved.map_err(|error| storing::status(&error))?;
         }
         Ok(Response::new(KitSaved {}))

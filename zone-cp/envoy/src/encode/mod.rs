@@ -58,6 +58,9 @@ const ENCODING: u32 = 1;
 /// fits a zone with 5,000 distinct resources of 3 KiB.
 const GENERATION_BYTES: usize = 16 * 1024 * 1024;
 
+/// Size of the young generation below which unused resources stay in the cache, in bytes.
+const SMALL_BYTES: usize = 512 * 1024;
+
 /// Approximate memory of a cache entry without its content (key, version and map slot), in bytes.
 const ENTRY_OVERHEAD: usize = 160;
 
@@ -79,12 +82,16 @@ pub(super) struct EncodingCache {
 
 /// A cache with two generations. When the young generation is full, it replaces the old generation.
 /// A hit in the old generation moves the entry back to the young generation.
+///
+/// Whenever the young generation has doubled, the resources that no proxy uses are dropped. So the cache of a small zone stays small.
 #[derive(Default)]
 struct Cache {
     young: HashMap<Key, XdsResource>,
     old: HashMap<Key, XdsResource>,
     /// Size of the young generation.
     bytes: usize,
+    /// Size of the young generation after unused resources were last dropped.
+    used_bytes: usize,
 }
 
 impl fmt::Debug for EncodingCache {
@@ -261,13 +268,21 @@ impl Cache {
     }
 
     fn insert(&mut self, key: Key, resource: XdsResource) {
-        let cost = resource.bytes.len() + ENTRY_OVERHEAD;
+        let cost_of = |resource: &XdsResource| resource.bytes.len() + ENTRY_OVERHEAD;
+        let cost = cost_of(&resource);
         if cost > GENERATION_BYTES {
             return;
         }
+        if self.bytes > SMALL_BYTES.max(2 * self.used_bytes) {
+            for generation in [&mut self.young, &mut self.old] {
+                generation.retain(|_, resource| resource.is_shared());
+            }
+            self.bytes = self.young.values().map(cost_of).sum();
+            self.used_bytes = self.bytes;
+        }
         if self.bytes + cost > GENERATION_BYTES {
             self.old = mem::take(&mut self.young);
-            self.bytes = 0;
+            (self.bytes, self.used_bytes) = (0, 0);
         }
         if self.young.insert(key, resource).is_none() {
             self.bytes += cost;
@@ -350,9 +365,10 @@ mod tests {
     fn the_cache_keeps_what_is_used_and_stays_bounded() {
         let key = |n: u8| (XdsType::Cluster, [n; 32]);
         let mut cache = Cache::default();
-        cache.insert(key(0), resource(1));
+        let (small, large) = (resource(1), resource(5));
+        cache.insert(key(0), small.clone());
         for n in 1..=40 {
-            cache.insert(key(n), resource(5));
+            cache.insert(key(n), large.clone());
             assert!(cache.get(&key(0)).is_some(), "used all the time");
             let held: usize = cache.young.values().chain(cache.old.values()).map(|r| r.bytes.len()).sum();
             assert!(held <= 2 * GENERATION_BYTES);
@@ -360,6 +376,16 @@ mod tests {
         assert!(cache.get(&key(1)).is_none(), "not used for long");
         cache.insert(key(99), resource(33));
         assert!(cache.get(&key(99)).is_none(), "too large to keep");
+    }
+
+    #[test]
+    fn resources_that_no_proxy_has_do_not_fill_the_cache() {
+        let key = |n: u8| (XdsType::Cluster, [n; 32]);
+        let (mut cache, used) = (Cache::default(), resource(1));
+        cache.insert(key(0), used.clone());
+        (1..=12).for_each(|n| cache.insert(key(n), resource(1)));
+        assert!(cache.young.len() + cache.old.len() <= 4, "{}", cache.young.len());
+        assert!(cache.get(&key(0)) == Some(used));
     }
 
     #[test]

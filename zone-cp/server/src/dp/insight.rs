@@ -1,5 +1,5 @@
 //! Records the DataplaneInsights of this zone's proxies in memory (the observed tier). Connects, disconnects, rejections and certificates
-//! are written immediately. Counters change with every xDS response, so they are written for at most [`FLUSHED`] proxies per second.
+//! are written immediately. Counters change with every xDS response, so they are written for only a few proxies each second.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -25,12 +25,11 @@ use ursa_zone_xds::snapshot::XdsType;
 /// Interval at which changed xDS counters are written to the DataplaneInsights. The delay is harmless, because nothing waits for these
 /// counters.
 const FLUSH: Duration = Duration::from_secs(1);
-/// Maximum number of proxies whose counters are written in one flush, oldest change first. Each
-/// write is also sent to the global control plane. The limit keeps these writes from delaying a
-/// policy change that affects 10,000 proxies.
-const FLUSHED: usize = 500;
-/// Number of DataplaneInsights that are written before the lock is released. It is small because xDS streams need the same lock to update
-/// their counters.
+/// Number of flushes in which the counters of all proxies are written, oldest change first. A write and its way to the global control plane
+/// cost a third of what a proxy's new configuration costs. So changes that follow each other within a minute share that cost.
+const FLUSHES_FOR_ALL: usize = 60;
+/// Number of DataplaneInsights that are written before the lock is released, and the least number in one flush. It is small because xDS
+/// streams need the same lock to update their counters.
 const TOGETHER: usize = 25;
 /// Maximum number of subscriptions (records of xDS streams) in one proxy's DataplaneInsight. Kuma has the same limit.
 const MAX_SUBSCRIPTIONS: usize = 2;
@@ -295,7 +294,8 @@ impl Insights {
     pub async fn run(self, views: watch::Receiver<View>, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(FLUSH, &cancel);
         while ticker.tick().await {
-            for _ in (0..FLUSHED / TOGETHER).take_while(|_| self.flush_some()) {
+            let batches = self.inner.lock().entries.len().div_ceil(FLUSHES_FOR_ALL * TOGETHER);
+            for _ in (0..batches).take_while(|_| self.flush_some()) {
                 tokio::task::yield_now().await;
             }
             let view = views.borrow().clone();

@@ -36,6 +36,11 @@ pub struct Encoded {
 }
 
 impl XdsResource {
+    /// Whether another clone of this resource exists.
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
     pub fn new(kind: XdsType, name: &str, version: Arc<str>, message: Vec<u8>) -> Self {
         let named = Resource {
             name: name.into(),
