@@ -21,7 +21,7 @@ use ursa_model::{
 use ursa_plane::Plane;
 use ursa_runtime::{Backoff, CancellationToken};
 use ursa_state::{
-    Changeset, Expect, Op, Put, RequestId, Revision, View,
+    Basis, Changeset, Expect, Op, Put, RequestId, Revision, View,
     events::{Reason, Recorder, Report},
 };
 
@@ -128,7 +128,7 @@ fn inputs_changed(view: &View, revision: Revision) -> bool {
 /// Keeps the generated resources up to date until cancelled.
 pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut views = plane.store.subscribe();
+        let mut views = plane.store.subscribe_if(inputs_changed);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         let (mut looked, mut is_due, mut reported) = (0, true, BTreeSet::new());
         loop {
@@ -160,14 +160,14 @@ pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> 
 
 /// Writes the pending changes to the generated MeshMultiZoneServices, if this node is the leader.
 async fn store(plane: &Plane) {
-    let Some((catalog, term)) = plane.provisional().await else { return };
+    let Some((catalog, term)) = plane.lead().await else { return };
     let ops = Vec::from_iter(wanted(&catalog.durable).ops.into_iter().take(AT_ONCE));
     if ops.is_empty() {
         return;
     }
     let mut set = Changeset::each(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), ops);
     set.actor = MULTI_ZONE_GENERATOR.to_owned();
-    if let Err(error) = plane.propose_in(term, set).await {
+    if let Err(error) = plane.propose_on(Basis::Leader { term }, set).await {
         debug!(%error, "multi-zone services are not stored yet");
     }
 }

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use ursa_model::{ResourceKey, Timestamp};
-use ursa_state::{Applied, Changeset, Expect, Op, OpResult, Put, RequestId, Revision, View};
+use ursa_state::{Applied, Basis, Changeset, Expect, Op, OpResult, Put, RequestId, Revision, View};
 use ursa_store::{Error, LeaderWriteError};
 
 pub use self::succession::Caller;
@@ -44,14 +44,13 @@ pub struct Client {
     sent: u64,
 }
 
-/// A Raft leader's local state, which was read without confirming the leadership (no read barrier), and so may be stale. The client bases a
-/// write on this state.
-struct LeaderView {
-    /// The newest revision that any client had seen before the leader's state was read.
+/// A node's local state, which was read without a read barrier, and so may be stale. The client bases a write on this state.
+struct OwnView {
+    /// The newest revision that any client had seen before the node's state was read.
     newest: Revision,
     /// Index of the read in the recorded history.
     nth: usize,
-    term: u64,
+    basis: Basis,
     view: View,
 }
 
@@ -103,13 +102,13 @@ impl Client {
     /// confirming the leadership (no read barrier), so it may be stale.
     async fn decide_and_write(&mut self, running: Running, name: &str, delete: bool) {
         let early = self.sent.is_multiple_of(2);
-        let leader_view = if early { self.leader_view(&running, name).await } else { None };
-        if leader_view.is_some() {
+        let own_view = if early { self.own_view(&running, name).await } else { None };
+        if own_view.is_some() {
             let seldom = self.rng.random_range(0..8_u8) == 0;
             let longest = if seldom { DECIDING.1 } else { DECIDING.0 };
             pause(ms(self.rng.random_range(0..longest))).await;
         }
-        self.write(running, name, delete, leader_view).await;
+        self.write(running, name, delete, own_view).await;
     }
 
     fn any_key(&mut self) -> String {
@@ -172,7 +171,7 @@ impl Client {
         }
     }
 
-    /// Chooses a precondition for a write, based on `view`. A write gets a precondition with probability 3/4 if it is based on the leader's
+    /// Chooses a precondition for a write, based on `view`. A write gets a precondition with probability 3/4 if it is based on a node's
     /// local state (`early`), and 1/4 otherwise.
     fn condition(&mut self, view: &View, key: &ResourceKey, early: bool) -> Expect {
         let depends = self.rng.random_range(0..4_u8) < if early { 3 } else { 1 };
@@ -185,30 +184,39 @@ impl Client {
         }
     }
 
-    /// Reads the Raft leader's local state without confirming the leadership (no read barrier), so the result may be stale.
-    async fn leader_view(&self, running: &Running, name: &str) -> Option<LeaderView> {
+    /// Reads a node's local state without a read barrier, so the result may be stale.
+    async fn own_view(&self, running: &Running, name: &str) -> Option<OwnView> {
         let newest = self.recorder.newest();
         let nth = self.recorder.begin(name, Action::Read(None));
-        let lead = async { Ok::<_, Error>(running.store.lead().await) };
-        let (term, view) = Self::ask(running, Box::pin(lead)).await?.ok()??;
-        Some(LeaderView { newest, nth, term, view })
+        let lead = async { Ok::<_, Error>(running.store.provisional().await) };
+        let (basis, view) = Self::ask(running, Box::pin(lead)).await?.ok()??;
+        Some(OwnView { newest, nth, basis, view })
     }
 
-    /// Sends a write that is based on an earlier read of the Raft leader's local state. If the write is committed, that read must have been
+    /// Sends a write that is based on an earlier read of a node's local state. If the write is committed, that read must have been
     /// up to date, so it is then checked like a linearizable read.
     async fn write_early(
         &mut self,
         running: &Running,
-        leader_view: LeaderView,
+        own_view: OwnView,
         name: &str,
         set: &Changeset,
     ) -> Option<Result<Applied, LeaderWriteError>> {
-        let LeaderView { newest, nth, term, view } = leader_view;
+        let OwnView {
+            newest,
+            nth,
+            basis,
+            mut view,
+        } = own_view;
+        let mut answer = Self::ask(running, Box::pin(running.store.propose_on(basis, set.clone()))).await;
+        if let Some(Err(LeaderWriteError::Behind(caught_up))) = answer {
+            view = running.store.view();
+            answer = Self::ask(running, Box::pin(running.store.propose_on(caught_up, set.clone()))).await;
+        }
         let found = value(&view, &key_of(name)?);
-        let answer = Self::ask(running, Box::pin(running.store.propose_in(term, set.clone()))).await;
         note!(
             self.world.trace,
-            "c{} decided on {name} = {found:?} at {} of n{} in term {term}: {:?}",
+            "c{} decided on {name} = {found:?} at {} of n{} on {basis:?}: {:?}",
             self.id,
             view.revision(),
             running.process.node,
@@ -230,15 +238,15 @@ impl Client {
         answer
     }
 
-    /// Sends a write. If `leader_view` is set, the write is based on that local state of the leader.
-    async fn write(&mut self, mut running: Running, name: &str, delete: bool, mut leader_view: Option<LeaderView>) {
+    /// Sends a write. If `own_view` is set, the write is based on that local state of the node.
+    async fn write(&mut self, mut running: Running, name: &str, delete: bool, mut own_view: Option<OwnView>) {
         let Some(key) = key_of(name) else { return };
         self.sent += 1;
         let number = self.id * 1_000_000 + self.sent;
         let id = format!("c{}-{}", self.id, self.sent);
         let newest = self.recorder.newest();
-        let expect = match &leader_view {
-            Some(leader_view) => self.condition(&leader_view.view, &key, true),
+        let expect = match &own_view {
+            Some(own_view) => self.condition(&own_view.view, &key, true),
             None => self.condition(&running.store.view(), &key, false),
         };
         let condition = Condition { key: key.clone(), expect };
@@ -269,9 +277,11 @@ impl Client {
         );
         let mut doubt = false;
         for _ in 0..patience {
-            let answer = match leader_view.take() {
-                Some(leader_view) => match self.write_early(&running, leader_view, name, &set).await {
-                    Some(Err(LeaderWriteError::Deposed)) => Self::ask(&running, Box::pin(running.store.propose(set.clone()))).await,
+            let answer = match own_view.take() {
+                Some(own_view) => match self.write_early(&running, own_view, name, &set).await {
+                    Some(Err(LeaderWriteError::Deposed | LeaderWriteError::Behind(_))) => {
+                        Self::ask(&running, Box::pin(running.store.propose(set.clone()))).await
+                    }
                     Some(Err(LeaderWriteError::OutcomeUnknown(reason))) => Some(Err(Error::Unknown(reason))),
                     Some(Err(LeaderWriteError::Failed(error))) => Some(Err(error)),
                     Some(Ok(applied)) => Some(Ok(applied)),

@@ -69,6 +69,29 @@ async fn a_global_tells_what_happened_also_after_a_restart() {
     assert!(metrics.contains("events_lost_total{zone=\"Global\"} 0"), "{metrics}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_is_left_alone_tells_that_it_has_lost_the_leader() {
+    init();
+    let mut cluster = Cluster::prepare(3);
+    (1..=3).for_each(|n| cluster.start(n));
+    for n in 1..=3 {
+        cluster.ready(n).await;
+    }
+    let leader = wait::until("a node leads", async || cluster.status(1).await["leader"].as_u64()).await;
+    let alone = u8::try_from(leader % 3 + 1).unwrap();
+    let others = [alone % 3 + 1, (alone + 1) % 3 + 1];
+    others.into_iter().for_each(|n| cluster.kill(n));
+    let newest_is = async |cluster: &Cluster, wanted: &str| {
+        let all = reasons(cluster, alone, "stale=true").await;
+        all.iter()
+            .find(|reason| reason.starts_with("Leader"))
+            .is_some_and(|reason| reason == wanted)
+    };
+    wait::until("the leader is lost", async || newest_is(&cluster, "LeaderLost").await).await;
+    cluster.start(others[0]);
+    wait::until("a leader is elected", async || newest_is(&cluster, "LeaderElected").await).await;
+}
+
 #[test]
 fn the_documentation_has_every_reason_with_its_type() {
     let page = include_str!("../../../docs/reference/events.md");

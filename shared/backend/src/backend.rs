@@ -8,7 +8,7 @@ use ursa_model::{Resource, ZoneName};
 use ursa_questions::question::Respondent;
 use ursa_runtime::Tasks;
 use ursa_state::{
-    Applied, Catalog, Changeset, ObservedView, View,
+    Applied, Basis, Catalog, Changeset, ObservedView, View,
     events::{Event, Filter},
 };
 
@@ -52,15 +52,19 @@ pub enum ProposeError {
     Unsupported(String),
 }
 
-/// An error from `Backend::propose_in`. That method commits a changeset that was prepared from a possibly outdated view. The error means
+/// An error from `Backend::propose_on`. That method commits a changeset that was prepared from a possibly outdated view. The error means
 /// that the changeset was not committed, or that its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProvisionalProposeError {
-    /// This node lost the leadership, so the view may have been outdated. Nothing was changed.
-    #[error("this node does not lead any more")]
+    /// No leader has confirmed the view, so it may have been outdated. Nothing was changed.
+    #[error("no leader has confirmed this node's view")]
     Deposed,
-    /// This node lost the leadership, and the changeset may still be committed.
-    #[error("this node does not lead any more, and the outcome of the proposal is unknown")]
+    /// The view was outdated, and this node has caught up since. Nothing was changed. Plan the write again on this node's view, and
+    /// propose it with this basis.
+    #[error("this node's view was outdated")]
+    Behind(Basis),
+    /// The leader has changed or did not respond, and the changeset may still be committed.
+    #[error("the leader has changed or did not respond, so the outcome of the proposal is unknown")]
     OutcomeUnknown,
     #[error(transparent)]
     Failed(#[from] ProposeError),
@@ -89,16 +93,16 @@ pub trait Backend: Send + Sync + 'static {
     /// Commits a changeset and waits until this node has applied it.
     fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, ProposeError>>;
 
-    /// Returns the leader's own view and its term, without asking the other nodes. Returns `None` if no such view is available.
+    /// Returns this node's own view, without asking the other nodes. Returns `None` if no such view is available.
     ///
-    /// The view may be outdated. Use it only to prepare a write, and commit that with [`Backend::propose_in`] and the returned term. A successful commit
+    /// The view may be outdated. Use it only to prepare a write, and commit that with [`Backend::propose_on`] and the returned basis. A successful commit
     /// proves that the view was current.
-    fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, u64)>> {
+    fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, Basis)>> {
         Box::pin(std::future::ready(None))
     }
 
-    /// Like [`Backend::propose`], but commits only if this node is still the leader in the term that [`Backend::provisional`] returned.
-    fn propose_in(&self, _term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
+    /// Like [`Backend::propose`], but commits only if the view that came with `basis` was up to date.
+    fn propose_on(&self, _basis: Basis, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
         Box::pin(async move { Ok(self.propose(set).await?) })
     }
 

@@ -351,7 +351,7 @@ impl Host {
     pub fn complete_meshes(&self, site: Site) {
         let plane = self.plane.clone();
         self.tasks.spawn("meshes", OnExit::Ignore, |cancel| async move {
-            let mut views = plane.store.subscribe();
+            let mut views = plane.store.subscribe_to(&[Kind::Mesh]);
             let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
             let mut complete = BTreeSet::new();
             loop {
@@ -508,7 +508,7 @@ async fn ensure_defaults(tasks: &Tasks, plane: Plane, site: Site, dir: PathBuf, 
     }
     let mut file = TokenFile::in_folder(&dir);
     file.write(&plane.store.view())?;
-    let views = plane.store.subscribe();
+    let views = plane.store.subscribe_to(&[Kind::GlobalSecret]);
     tasks.spawn("admin-token", OnExit::Ignore, |cancel| file.follow(views, cancel));
     Ok(())
 }

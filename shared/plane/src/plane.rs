@@ -13,7 +13,7 @@ use ursa_model::{
 use ursa_questions::question::Respondent;
 use ursa_runtime::{CancellationToken, Tasks};
 use ursa_state::{
-    Applied, Catalog, Changeset, Observed, ObservedView, Revision, Role, View,
+    Applied, Basis, Catalog, Changeset, Observed, ObservedView, Revision, Role, View,
     observed::{Holder, ReaderViews},
 };
 use ursa_store::{Error, Store};
@@ -96,6 +96,23 @@ impl Plane {
     fn shown(&self) -> ObservedView {
         let newest = self.observed.view();
         self.shown.lock().of(&newest)
+    }
+
+    fn with_observed(&self, durable: View) -> Catalog {
+        Catalog {
+            role: self.role,
+            durable,
+            observed: self.shown(),
+        }
+    }
+
+    /// If this node is the leader, returns its own view and its Raft term. Commit what was planned on that view with
+    /// [`Backend::propose_on`] and [`Basis::Leader`].
+    pub async fn lead(&self) -> Option<(Catalog, u64)> {
+        match self.provisional().await? {
+            (catalog, Basis::Leader { term }) => Some((catalog, term)),
+            (_, Basis::Follower { .. } | Basis::CaughtUp { .. }) => None,
+        }
     }
 
     /// Publishes the observed state to readers such as the REST API after each change, until cancelled.
@@ -230,11 +247,7 @@ impl Backend for Plane {
                 Freshness::Linearizable => self.store.read().await.map_err(|error| self.not_read(error))?,
                 Freshness::Stale => self.store.view(),
             };
-            Ok(Catalog {
-                role: self.role,
-                durable,
-                observed: self.shown(),
-            })
+            Ok(self.with_observed(durable))
         })
     }
 
@@ -286,20 +299,15 @@ impl Backend for Plane {
         })
     }
 
-    fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, u64)>> {
+    fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, Basis)>> {
         Box::pin(async move {
             // With a secondary store, do not offer this fast path. A write that uses the provisional view would not wait until the
             // secondary store has the change.
             if self.copies.get().is_some() {
                 return None;
             }
-            let (term, durable) = self.store.lead().await?;
-            let catalog = Catalog {
-                role: self.role,
-                durable,
-                observed: self.shown(),
-            };
-            Some((catalog, term))
+            let (basis, durable) = self.store.provisional().await?;
+            Some((self.with_observed(durable), basis))
         })
     }
 
@@ -307,15 +315,16 @@ impl Backend for Plane {
         self.store.refusing().map(|why| Error::NoSpace(why).to_string())
     }
 
-    fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
+    fn propose_on(&self, basis: Basis, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
         Box::pin(async move {
             let new = self.check_capabilities(&set)?;
-            match self.store.propose_in(term, set).await {
+            match self.store.propose_on(basis, set).await {
                 Ok(applied) => {
                     self.raise_level_for(&new).await;
                     Ok(applied)
                 }
                 Err(ursa_store::LeaderWriteError::Deposed) => Err(ProvisionalProposeError::Deposed),
+                Err(ursa_store::LeaderWriteError::Behind(basis)) => Err(ProvisionalProposeError::Behind(basis)),
                 Err(ursa_store::LeaderWriteError::OutcomeUnknown(_)) => Err(ProvisionalProposeError::OutcomeUnknown),
                 Err(ursa_store::LeaderWriteError::Failed(error)) => {
                     rejected(error).map_err(|error| ProvisionalProposeError::Failed(not_proposed(error)))

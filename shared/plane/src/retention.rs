@@ -6,7 +6,7 @@ use std::time::Duration;
 use tracing::{debug, info};
 use ursa_model::Timestamp;
 use ursa_runtime::{CancellationToken, error::Chain, heartbeat};
-use ursa_state::Retention;
+use ursa_state::{Retention, View};
 use ursa_store::Store;
 
 /// How often the history's age is checked. The number of revisions is checked on every write.
@@ -18,7 +18,8 @@ const MIN_SLACK: u64 = 65;
 /// Compacts the history whenever it exceeds `keep`, until cancelled.
 pub(crate) async fn run(store: Store, keep: Retention, cancel: CancellationToken) {
     let slack = MIN_SLACK.max(keep.revisions / 100);
-    let mut views = store.subscribe();
+    let is_long = move |view: &View| view.past().kept().revisions >= keep.revisions.saturating_add(slack);
+    let mut views = store.subscribe_if(move |view, _| is_long(view));
     let mut ticker = heartbeat::every_spread(PERIOD, &cancel);
     loop {
         let by_age = tokio::select! {
@@ -34,11 +35,10 @@ pub(crate) async fn run(store: Store, keep: Retention, cancel: CancellationToken
             },
         };
         let view = views.borrow_and_update().clone();
-        let past = view.past();
-        if !store.is_leader() || (!by_age && past.kept().revisions < keep.revisions.saturating_add(slack)) {
+        if !store.is_leader() || (!by_age && !is_long(&view)) {
             continue;
         }
-        let Some(floor) = past.floor_for(keep, Timestamp::now()) else {
+        let Some(floor) = view.past().floor_for(keep, Timestamp::now()) else {
             continue;
         };
         let compacted = tokio::select! {

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::{FutureExt, future::join_all};
 use tracing::{debug, info, warn};
 use ursa_backend::{Backend, ProposeError, ProvisionalProposeError};
-use ursa_model::{Resource, ResourceKey, Timestamp, kind::ca_rotation::CaRotation};
+use ursa_model::{Kind, Resource, ResourceKey, Timestamp, kind::ca_rotation::CaRotation};
 use ursa_questions::{question::Question, survey::Survey};
 use ursa_rollout::{
     Active, Step, Supervisor, ca,
@@ -17,7 +17,7 @@ use ursa_rollout::{
     upgrade::{GoingBack, RollbackOrders},
 };
 use ursa_runtime::{CancellationToken, heartbeat};
-use ursa_state::{Catalog, Changeset, Op, RequestId, View};
+use ursa_state::{Basis, Catalog, Changeset, Op, RequestId, View};
 
 use crate::Plane;
 
@@ -29,9 +29,9 @@ type Lead = (Catalog, u64);
 
 /// Waits until there is work, the next check is due, and this node is the leader. Returns `None` at shutdown.
 async fn next_pass(plane: &Plane, ticker: &mut heartbeat::Ticker, has_work: fn(&View) -> bool) -> Option<Lead> {
-    let mut views = plane.store.subscribe();
+    let mut views = plane.store.subscribe_to(&[Kind::Rollout, Kind::CaRotation, Kind::Config]);
     while views.wait_for(has_work).await.is_ok() && ticker.tick().await {
-        if let Some(lead) = plane.provisional().await {
+        if let Some(lead) = plane.lead().await {
             return Some(lead);
         }
     }
@@ -161,7 +161,7 @@ async fn rotate(plane: &Plane, (catalog, term): &Lead, stored: &Resource, rotati
 async fn commit(plane: &Plane, term: u64, of: &ResourceKey, step: &str, ops: Vec<Op>) {
     let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), ops);
     set.actor = format!("{} {}", of.kind(), of.name());
-    match plane.propose_in(term, set).await {
+    match plane.propose_on(Basis::Leader { term }, set).await {
         Ok(applied) if applied.rejected.is_none() => info!(%of, step, revision = applied.revision, "a step is committed"),
         Ok(_) => debug!(%of, step, "the rollout was changed concurrently"),
         Err(ProvisionalProposeError::Failed(error @ (ProposeError::NoSpace(_) | ProposeError::Unsupported(_)))) => {

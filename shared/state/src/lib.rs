@@ -19,6 +19,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
+mod basis;
 pub mod catalog;
 pub mod change;
 pub mod events;
@@ -35,6 +36,7 @@ mod tagged;
 pub mod view;
 pub mod weight;
 
+pub use basis::Basis;
 pub use catalog::{Catalog, Role};
 pub use change::{
     Applied, Change, Changeset, Command, Expect, GlobalRevision, HistoryId, Mode, Op, OpError, OpResult, Put, RequestId, Revision,

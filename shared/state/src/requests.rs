@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
+use serde::{Serialize, Serializer};
 use ursa_model::Timestamp;
 
-use crate::change::{Applied, RequestId};
+use crate::change::{Applied, OpResult, RequestId, Revision};
 
 /// Minimum time for which a result is kept, in milliseconds, measured by the timestamps of log entries. A proposal is retried for up to 10
 /// s, and its caller may then retry again with the same id.
@@ -16,7 +17,7 @@ pub const REQUEST_MILLIS: u64 = 60_000;
 /// Minimum number of request results that are kept, regardless of age. Without this minimum, one write from a node whose clock is far ahead
 /// would expire all results.
 pub const MIN_REQUESTS: usize = 8_192;
-/// Maximum number of request results that are kept, at about 300 bytes each. This is enough for 10 s of writes at 13,000 changesets per
+/// Maximum number of request results that are kept, at about 250 bytes each. This is enough for 10 s of writes at 13,000 changesets per
 /// second.
 pub const MAX_REQUESTS: usize = 131_072;
 
@@ -24,7 +25,7 @@ pub const MAX_REQUESTS: usize = 131_072;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
     /// The result of each request, by request ID. Never iterate over this map: its order differs between processes.
-    answers: HashTrieMapSync<RequestId, Arc<Applied>>,
+    answers: HashTrieMapSync<RequestId, Answer>,
     /// The requests by log index, oldest first. Their times never decrease.
     order: RedBlackTreeMapSync<u64, Answered>,
     newest: Timestamp,
@@ -37,20 +38,58 @@ struct Answered {
     at: Timestamp,
     /// The request's result. It duplicates the entry in `answers`, so that writing a snapshot does not need a map lookup for each of
     /// 100,000 requests.
-    answer: Arc<Applied>,
+    answer: Answer,
+}
+
+/// The result of a request. The results of the usual writes, which put one resource, take no allocation.
+#[derive(Clone, Debug)]
+pub(crate) enum Answer {
+    Created(Revision),
+    Updated(Revision),
+    Other(Arc<Applied>),
+}
+
+impl Answer {
+    fn of(applied: &Applied) -> Self {
+        match (&applied.results[..], &applied.rejected) {
+            ([OpResult::Created], None) => Self::Created(applied.revision),
+            ([OpResult::Updated], None) => Self::Updated(applied.revision),
+            _ => Self::Other(Arc::new(applied.clone())),
+        }
+    }
+
+    fn applied(&self) -> Applied {
+        let (revision, result) = match self {
+            Self::Created(revision) => (*revision, OpResult::Created),
+            Self::Updated(revision) => (*revision, OpResult::Updated),
+            Self::Other(applied) => return Applied::clone(applied),
+        };
+        Applied {
+            revision,
+            results: vec![result],
+            rejected: None,
+        }
+    }
+}
+
+impl Serialize for Answer {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.applied().serialize(serializer)
+    }
 }
 
 impl Requests {
-    pub(crate) fn get(&self, id: &RequestId) -> Option<&Arc<Applied>> {
-        self.answers.get(id)
+    pub(crate) fn get(&self, id: &RequestId) -> Option<Applied> {
+        self.answers.get(id).map(Answer::applied)
     }
 
     /// Stores the result of a request. Requests without an id are not kept.
-    pub(crate) fn remember(&mut self, index: u64, id: RequestId, at: Timestamp, answer: Arc<Applied>) {
+    pub(crate) fn remember(&mut self, index: u64, id: RequestId, at: Timestamp, applied: &Applied) {
         if id == RequestId::default() {
             return;
         }
         self.newest = self.newest.max(at);
+        let answer = Answer::of(applied);
         self.answers.insert_mut(id, answer.clone());
         let at = self.newest;
         self.order.insert_mut(index, Answered { id, at, answer });
@@ -66,10 +105,8 @@ impl Requests {
     }
 
     /// Iterates over the requests, oldest first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, RequestId, Timestamp, &Applied)> {
-        self.order
-            .iter()
-            .map(|(index, kept)| (*index, kept.id, kept.at, kept.answer.as_ref()))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, RequestId, Timestamp, &Answer)> {
+        self.order.iter().map(|(index, kept)| (*index, kept.id, kept.at, &kept.answer))
     }
 }
 
@@ -84,7 +121,7 @@ mod tests {
                 revision: n,
                 ..Applied::default()
             };
-            requests.remember(n, RequestId(n.into()), Timestamp(1_000 + n * millis_between), Arc::new(answer));
+            requests.remember(n, RequestId(n.into()), Timestamp(1_000 + n * millis_between), &answer);
         }
         requests
     }
@@ -108,18 +145,38 @@ mod tests {
         assert_eq!((flood.iter().count(), flood.answers.size()), (MAX_REQUESTS, MAX_REQUESTS));
         let mut ahead = of(20_000, 1);
         let before = ahead.iter().count();
-        ahead.remember(20_001, RequestId(1 << 80), Timestamp(u64::MAX), Arc::default());
+        ahead.remember(20_001, RequestId(1 << 80), Timestamp(u64::MAX), &Applied::default());
         assert_eq!((before, ahead.iter().count()), (20_000, MIN_REQUESTS));
         for n in 20_002..=40_000_u64 {
-            ahead.remember(n, RequestId(n.into()), Timestamp(n), Arc::default());
+            ahead.remember(n, RequestId(n.into()), Timestamp(n), &Applied::default());
         }
         assert!(ahead.get(&RequestId(20_002)).is_some(), "its successors are as new");
     }
 
     #[test]
+    fn every_result_comes_back_and_is_written_as_it_was() {
+        let results = [
+            vec![OpResult::Created],
+            vec![OpResult::Updated],
+            vec![OpResult::Deleted(2)],
+            vec![OpResult::Created; 2],
+        ];
+        for results in results {
+            let applied = Applied {
+                revision: 7,
+                results,
+                rejected: None,
+            };
+            let answer = Answer::of(&applied);
+            assert_eq!(answer.applied(), applied);
+            assert_eq!(serde_json::to_string(&answer).unwrap(), serde_json::to_string(&applied).unwrap());
+        }
+    }
+
+    #[test]
     fn nobodys_id_is_not_kept() {
         let mut requests = of(1, 1);
-        requests.remember(2, RequestId::default(), Timestamp(5), Arc::default());
+        requests.remember(2, RequestId::default(), Timestamp(5), &Applied::default());
         assert_eq!(requests.iter().map(|(index, ..)| index).collect::<Vec<_>>(), [1]);
     }
 }

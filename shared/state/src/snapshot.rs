@@ -23,6 +23,7 @@ use crate::{
     change::{Applied, GlobalRevision, HistoryId, RequestId, Revision, RevisionChanges},
     history::{Block, Damaged, History},
     origin::HistoryOrigin,
+    requests::Answer,
     state::State,
     view::View,
 };
@@ -168,7 +169,7 @@ impl State {
         // A snapshot may have no timestamps for its remembered requests. Such requests get the time of the newest changeset.
         let times = document.request_times.into_iter().chain(std::iter::repeat(document.time));
         for ((index, id, answer), at) in document.requests.into_iter().zip(times) {
-            state.requests.remember(index, id, at, Arc::new(answer));
+            state.requests.remember(index, id, at, &answer);
         }
         Ok(state)
     }
@@ -216,7 +217,7 @@ struct DocumentRef<'a> {
     feature_level: u32,
     objects: Vec<&'a Arc<Resource>>,
     changes: Vec<&'a Arc<RevisionChanges>>,
-    requests: Vec<(u64, RequestId, &'a Applied)>,
+    requests: Vec<(u64, RequestId, &'a Answer)>,
     /// The time of each entry of `requests`, in the same order.
     request_times: Vec<Timestamp>,
     #[serde(skip_serializing_if = "Option::is_none")]

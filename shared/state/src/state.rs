@@ -96,7 +96,7 @@ impl State {
 
     fn change(&mut self, index: u64, set: &Changeset) -> Applied {
         if let Some(first) = self.requests.get(&set.id) {
-            return first.as_ref().clone();
+            return first;
         }
         let revision = self.revision_base.saturating_add(index);
         // The store's time never goes back, even if the proposer's clock does.
@@ -138,11 +138,10 @@ impl State {
                 rejected,
             }
         } else {
-            let changes: Vec<Change> = touched
-                .into_iter()
-                .filter(|(_, (before, after))| before != after)
-                .map(|(key, (before, after))| Change { key, before, after })
-                .collect();
+            // `collect` would make room for four changes, and the history keeps this list.
+            let mut changes = Vec::with_capacity(touched.len());
+            let changed = touched.into_iter().filter(|(_, (before, after))| before != after);
+            changes.extend(changed.map(|(key, (before, after))| Change { key, before, after }));
             let moves_global = set.global.is_some() && set.global != self.view.global;
             if !changes.is_empty() || moves_global {
                 self.record(revision, at, set, changes);
@@ -153,7 +152,7 @@ impl State {
                 rejected: None,
             }
         };
-        self.requests.remember(index, set.id, at, Arc::new(applied.clone()));
+        self.requests.remember(index, set.id, at, &applied);
         applied
     }
 
@@ -188,15 +187,20 @@ impl State {
 
     fn put(&mut self, put: &Put, revision: Revision, at: Timestamp, touched: &mut Touched) -> Result<OpResult, OpError> {
         self.check(&put.key, put.expect)?;
-        if let Some(owner) = &put.owner {
-            if *owner == put.key {
-                return Err(OpError::OwnerCycle(put.key.clone()));
-            }
-            if self.view.get(owner).is_none() {
-                return Err(OpError::OwnerMissing(owner.clone()));
-            }
-        }
+        // Take the keys of stored resources where there are any, so that all their copies share one text.
+        let owner = match &put.owner {
+            Some(owner) if *owner == put.key => return Err(OpError::OwnerCycle(put.key.clone())),
+            Some(owner) => Some(
+                self.view
+                    .get(owner)
+                    .ok_or_else(|| OpError::OwnerMissing(owner.clone()))?
+                    .key
+                    .clone(),
+            ),
+            None => None,
+        };
         let old = self.view.get(&put.key).cloned();
+        let key = old.as_ref().map_or(&put.key, |old| &old.key).clone();
         let spec = Json::from(&put.spec);
         let status = put.status.clone().or_else(|| old.as_ref().and_then(|o| o.status.clone()));
         if let Some(old) = &old
@@ -207,18 +211,18 @@ impl State {
         {
             return Ok(OpResult::Unchanged);
         }
-        let owner = put.owner.clone().or_else(|| old.as_ref().and_then(|o| o.owner.clone()));
+        let owner = owner.or_else(|| old.as_ref().and_then(|o| o.owner.clone()));
         let previous = old.as_ref().and_then(|o| o.owner.as_ref());
         if previous != owner.as_ref() {
             if let Some(previous) = previous {
                 self.owned.remove_mut(&(previous.clone(), put.key.clone()));
             }
             if let Some(owner) = &owner {
-                self.owned.insert_mut((owner.clone(), put.key.clone()), ());
+                self.owned.insert_mut((owner.clone(), key.clone()), ());
             }
         }
         let new = Arc::new(Resource {
-            key: put.key.clone(),
+            key: key.clone(),
             labels: put.labels.clone(),
             spec,
             status,
@@ -230,8 +234,8 @@ impl State {
             mod_revision: revision,
         });
         let done = if old.is_some() { OpResult::Updated } else { OpResult::Created };
-        self.view.objects.insert_mut(put.key.clone(), new.clone());
-        touched.entry(put.key.clone()).or_insert((old, None)).1 = Some(new);
+        self.view.objects.insert_mut(key.clone(), new.clone());
+        touched.entry(key).or_insert((old, None)).1 = Some(new);
         Ok(done)
     }
 

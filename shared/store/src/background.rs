@@ -27,7 +27,7 @@ use crate::error::OpenError;
 use crate::log::{EntryId, Failure};
 use crate::net::{Peers, Refusal, admission};
 use crate::raft::SnapshotRequests;
-use crate::store::{Inner, Store, size};
+use crate::store::{Inner, Store};
 
 /// Interval between `hello` requests, in which a Raft node identifies itself to the other members. A `hello` lets both sender and receiver
 /// detect a misconfiguration. With Raft messages alone, only one of the two would notice it.
@@ -54,7 +54,6 @@ pub(crate) fn spawn(store: &Store, tasks: &Tasks) {
         health(weak(), inner.log.failure(), inner.fatal.clone(), evicted, tasks.clone()),
     );
     let refused = || inner.refused.clone();
-    run.spawn("store-size", size::count(weak(), store.subscribe()));
     run.spawn("store-space", space::retry(weak(), refused(), inner.closing.clone()));
     let metrics = inner.raft.server_metrics();
     let first = metrics.borrow_watched().current_leader;

@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use ursa_state::{Changeset, Command};
 
@@ -31,7 +32,8 @@ const MEMBERS: u8 = 2;
 /// A command with its encoding. It is encoded once, by the node that proposes it, outside of the Raft core's loop.
 #[derive(Clone)]
 pub struct Proposal {
-    command: Arc<Command>,
+    /// The decoded command, until [`Proposal::take_command`] has dropped it from all clones.
+    decoded: Arc<Mutex<Option<Arc<Command>>>>,
     encoded: Bytes,
 }
 
@@ -53,10 +55,12 @@ impl Proposal {
         let mut encoded = vec![version_at(level), COMMAND];
         serde_json::to_writer(&mut encoded, command)?;
         let read = serde_json::from_slice(encoded.get(2..).unwrap_or_default())?;
-        Ok(Self {
-            command: Arc::new(read),
-            encoded: encoded.into(),
-        })
+        Ok(Self::of(read, encoded.into()))
+    }
+
+    fn of(command: Command, encoded: Bytes) -> Self {
+        let decoded = Arc::new(Mutex::new(Some(Arc::new(command))));
+        Self { decoded, encoded }
     }
 
     /// Decodes a proposal that [`Proposal::new`] encoded on another node.
@@ -65,7 +69,7 @@ impl Proposal {
     /// The bytes are not a valid encoded command.
     pub fn decode(encoded: Bytes) -> Result<Self, String> {
         match Payload::decode(&encoded)? {
-            Payload::Command(Self { command, .. }) => Ok(Self { command, encoded }),
+            Payload::Command(Self { decoded, .. }) => Ok(Self { decoded, encoded }),
             Payload::Blank | Payload::Members(_) => Err("it is not a command".to_owned()),
         }
     }
@@ -75,8 +79,27 @@ impl Proposal {
         &self.encoded
     }
 
-    pub fn command(&self) -> &Command {
-        &self.command
+    /// Returns the command. Decodes it again if it was taken.
+    ///
+    /// # Errors
+    /// The encoding has changed in memory since it was first decoded.
+    pub fn command(&self) -> Result<Arc<Command>, serde_json::Error> {
+        let kept = self.decoded.lock().clone();
+        kept.map_or_else(|| self.decode_again(), Ok)
+    }
+
+    /// Like [`Proposal::command`], and frees the decoded form, which takes several times the memory of the encoding. The log's cache
+    /// keeps an applied entry only to send it to other nodes.
+    ///
+    /// # Errors
+    /// The errors of [`Proposal::command`].
+    pub(crate) fn take_command(&self) -> Result<Arc<Command>, serde_json::Error> {
+        let kept = self.decoded.lock().take();
+        kept.map_or_else(|| self.decode_again(), Ok)
+    }
+
+    fn decode_again(&self) -> Result<Arc<Command>, serde_json::Error> {
+        serde_json::from_slice(self.encoded.get(2..).unwrap_or_default()).map(Arc::new)
     }
 
     /// Size of the encoding in bytes.
@@ -88,10 +111,9 @@ impl Proposal {
     /// bugs.
     #[cfg(feature = "defects")]
     pub(crate) fn under_new_id(&self) -> Self {
-        let Command::Change(set) = self.command() else {
+        let Ok(Command::Change(mut set)) = self.command().map(Arc::unwrap_or_clone) else {
             return self.clone();
         };
-        let mut set = set.clone();
         set.id = ursa_state::RequestId(uuid::Uuid::new_v4().as_u128());
         Self::new(&Command::Change(set)).unwrap_or_else(|_| self.clone())
     }
@@ -100,11 +122,12 @@ impl Proposal {
 /// Leaves out the command's content, because this text appears in the program's log and the content may be a Secret.
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &*self.command {
-            Command::Init { history } => write!(f, "init {history}"),
-            Command::Change(Changeset { id, ops, .. }) => write!(f, "changeset {id} of {} ops", ops.len()),
-            Command::Compact { floor } => write!(f, "compact to {floor}"),
-            Command::RaiseFeatureLevel { level } => write!(f, "feature level {level}"),
+        match self.command().as_deref() {
+            Ok(Command::Init { history }) => write!(f, "init {history}"),
+            Ok(Command::Change(Changeset { id, ops, .. })) => write!(f, "changeset {id} of {} ops", ops.len()),
+            Ok(Command::Compact { floor }) => write!(f, "compact to {floor}"),
+            Ok(Command::RaiseFeatureLevel { level }) => write!(f, "feature level {level}"),
+            Err(_) => f.write_str("a damaged command"),
         }
     }
 }
@@ -124,7 +147,7 @@ impl PartialEq for Proposal {
 // openraft requires serde on its data types. Nothing is stored or sent in this form.
 impl Serialize for Proposal {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.command.serialize(serializer)
+        self.command().map_err(serde::ser::Error::custom)?.serialize(serializer)
     }
 }
 
@@ -219,10 +242,7 @@ impl Payload {
             [VERSION, BLANK] => Ok(Self::Blank),
             [version, COMMAND, json @ ..] if is_known(*version) => {
                 let command = serde_json::from_slice(json).map_err(|error| format!("the command cannot be read: {error}"))?;
-                Ok(Self::Command(Proposal {
-                    command: Arc::new(command),
-                    encoded: Bytes::copy_from_slice(bytes),
-                }))
+                Ok(Self::Command(Proposal::of(command, Bytes::copy_from_slice(bytes))))
             }
             [VERSION, MEMBERS, json @ ..] => serde_json::from_slice(json)
                 .map(Self::Members)
@@ -241,6 +261,16 @@ mod tests {
     use super::*;
     use ursa_model::{Kind, ResourceKey};
     use ursa_state::{HistoryId, RequestId};
+
+    #[test]
+    fn a_taken_command_is_freed_in_all_clones_and_can_be_read_again() {
+        let command = Command::Compact { floor: 7 };
+        let proposal = Proposal::new(&command).unwrap();
+        let cached = proposal.clone();
+        let taken = proposal.take_command().unwrap();
+        assert_eq!((&*taken, Arc::strong_count(&taken)), (&command, 1));
+        assert_eq!(*cached.take_command().unwrap(), command);
+    }
 
     fn golden(payload: &Payload, text: &str) {
         let bytes = payload.encode();

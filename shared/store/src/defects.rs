@@ -34,6 +34,7 @@ pub enum Defect {
     RefusedCountsAsWritten,
     EarlyBeforeApplied,
     EarlyInAnyTerm,
+    OutdatedFollowerWrites,
 }
 
 /// Whether this build contains the deliberate bugs that are used to test the simulation.
@@ -61,7 +62,7 @@ mod chosen {
     static CHOSEN: OnceLock<Defect> = OnceLock::new();
 
     /// All defects with their names and descriptions. The simulation must detect each of the first ten.
-    pub const ALL: [(Defect, &str, &str); 27] = [
+    pub const ALL: [(Defect, &str, &str); 28] = [
         (
             Defect::AnswerBeforeSync,
             "answer-before-sync",
@@ -176,6 +177,11 @@ mod chosen {
             Defect::EarlyInAnyTerm,
             "early-in-any-term",
             "a write that was decided without a barrier is taken in by the leader of any term",
+        ),
+        (
+            Defect::OutdatedFollowerWrites,
+            "outdated-follower-writes",
+            "the leader accepts a write that a follower has planned on an older view",
         ),
     ];
 

@@ -7,17 +7,19 @@ mod cluster;
 mod coalesce;
 pub(crate) mod disk_space;
 pub(crate) mod encryption;
+mod follower_write;
 mod forward;
 pub mod leader_write;
 pub mod members;
 pub(crate) mod size;
 mod stored;
 mod submit;
+pub(crate) mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -219,6 +221,7 @@ pub(crate) struct Inner {
     all_had_time: Mutex<Option<(u64, Deadline)>>,
     pub(crate) snapshots: Arc<Snapshots>,
     views: watch::Receiver<View>,
+    watchers: Weak<watchers::Watchers>,
     applied: watch::Receiver<Option<EntryId>>,
     level: watch::Receiver<u32>,
     /// The other members, or `None` in a single-node group.
@@ -226,7 +229,7 @@ pub(crate) struct Inner {
     pub(crate) leader: watch::Sender<Option<u64>>,
     contact: watch::Receiver<QuorumContact>,
     pub(crate) local: Option<Local>,
-    pub(crate) size: size::Size,
+    pub(crate) size: Arc<size::Size>,
     pub(crate) keys: Keys,
     pub(crate) encryption: encryption::Progress,
     recovered: watch::Sender<bool>,
@@ -290,6 +293,7 @@ impl Store {
                 machine,
             } = stored;
             let (views, applied, level) = (machine.subscribe(), machine.applied(), machine.level());
+            let (watchers, size) = (machine.watchers(), machine.size());
             let (refused, snapshot_requests) = (log.refused(), machine.snapshot_requests());
             let peers = identity.map(|identity| cluster::peers(&config, identity, &folder, known, &log, &machine));
             let (leader, contact) = match &peers {
@@ -313,13 +317,14 @@ impl Store {
                     all_had_time: Mutex::default(),
                     snapshots,
                     views,
+                    watchers,
                     applied,
                     level,
                     peers,
                     leader,
                     contact,
                     local,
-                    size: size::Size::default(),
+                    size,
                     keys,
                     encryption,
                     recovered: watch::Sender::new(false),

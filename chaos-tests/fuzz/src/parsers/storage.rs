@@ -159,13 +159,15 @@ pub fn entries() -> anyhow::Result<Parser> {
                 }
             };
             same("an entry", &Ok(&payload), &Payload::decode(&payload.encode()).as_ref())?;
-            if let Payload::Command(proposal) = &payload {
+            if let Payload::Command(proposal) = &payload
+                && let Ok(command) = proposal.command()
+            {
                 let (mut one, mut other) = (state.clone(), state.clone());
                 let next = state.applied_index() + 1;
                 same(
                     "what two replicas made of it",
-                    &one.apply(next, proposal.command()),
-                    &other.apply(next, proposal.command()),
+                    &one.apply(next, &command),
+                    &other.apply(next, &command),
                 )?;
                 is_whole(&one)?;
             }

@@ -3,14 +3,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::BoxFuture;
-use ursa_runtime::{
-    CancellationToken,
-    lease::{Deadline, passed},
-};
+use ursa_runtime::{CancellationToken, lease::Deadline};
 use ursa_state::events::{Reason, Recorder, Report, Subject};
 use ursa_store::{Peers, Store};
 
-/// An event is reported after this long without a leader. A normal change of leader takes less than a second.
+/// An event is reported after this long without a leader that has a majority. A normal change of leader takes less than a second.
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// Reports changes of the leader and the members, until cancelled.
@@ -18,32 +15,43 @@ pub(super) fn watch(store: Store, peers: Peers, recorder: Recorder, cancel: Canc
     Box::pin(async move {
         let (mut leader, mut others) = (store.leader(), peers.watch_others());
         let mut members = others.borrow_and_update().clone();
-        let mut leads = None;
-        let mut missing = Some(Deadline::after(LEADERLESS_LIMIT));
+        // Raft keeps the name of a dead leader until another is elected. So only the contact with a majority shows that none leads.
+        let mut contact = store.quorum_contact();
+        let (mut leads, mut is_lost, mut check) = (None, false, Deadline::after(LEADERLESS_LIMIT));
+        let limit = || LEADERLESS_LIMIT.max(store.timings().election_max * 2);
         leader.mark_changed();
         loop {
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,
-                () = passed(missing.as_ref()) => {
-                    (missing, leads) = (None, None);
-                    let message = "this node knows no leader: writes wait, and fail if there is none soon";
-                    recorder.record(Report::new(Reason::LeaderLost, Subject::node(store.status().node_id), message));
+                () = check.passed(), if !is_lost => {
+                    // Distant nodes have longer timeouts, and hear from each other less often.
+                    let left = limit().saturating_sub(contact.borrow_and_update().age());
+                    (is_lost, check) = (left.is_zero(), Deadline::after(left));
+                    if is_lost {
+                        leads = None;
+                        let message = "this node knows no leader: writes wait, and fail if there is none soon";
+                        recorder.record(Report::new(Reason::LeaderLost, Subject::node(peers.node_id()), message));
+                    }
+                }
+                changed = contact.changed(), if is_lost => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    is_lost = contact.borrow_and_update().age() >= limit();
+                    // The same node may lead again.
+                    leader.mark_changed();
                 }
                 changed = leader.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    let now = *leader.borrow_and_update();
-                    match now {
-                        None => missing = missing.or(Some(Deadline::after(LEADERLESS_LIMIT))),
-                        Some(node) => {
-                            missing = None;
-                            if leads.replace(node) != Some(node) {
-                                let message = format!("it leads since term {}", store.status().term);
-                                recorder.record(Report::new(Reason::LeaderElected, Subject::node(node), message));
-                            }
-                        }
+                    let now = store.status();
+                    if let Some(node) = now.leader.filter(|_| !is_lost)
+                        && leads.replace(node) != Some(node)
+                    {
+                        let message = format!("it leads since term {}", now.term);
+                        recorder.record(Report::new(Reason::LeaderElected, Subject::node(node), message));
                     }
                 }
                 changed = others.changed() => {

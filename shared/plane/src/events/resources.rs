@@ -2,9 +2,10 @@
 //! rotations and drains. It also reports a MeshIdentity that cannot issue certificates.
 //!
 //! Every change is reported once, also across restarts, unless its revision was compacted meanwhile. Events contain the names of resources, but not their
-//! content. Many changes of one kind in one revision become one event.
+//! content. Many changes of one kind become one event, if they are in one revision or follow each other very closely. So a script that
+//! writes thousands of resources does not push all other events out of the node's database.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::BoxFuture;
 use ursa_model::{
@@ -16,7 +17,7 @@ use ursa_model::{
     },
 };
 use ursa_rollout::drain::{self, Drain};
-use ursa_runtime::CancellationToken;
+use ursa_runtime::{CancellationToken, lease::Deadline};
 use ursa_state::{
     Change, RevisionChanges,
     events::{Reason, Recorder, Report, Subject},
@@ -27,6 +28,10 @@ use ursa_store::{Store, local::events::EventLog};
 const MANY: usize = 20;
 /// When many changes are reported as a single event, the event lists this many resource names.
 const NAMED: usize = 5;
+/// Minimum time between two looks at the store. Changes that follow each other closely then share one write to the node's database.
+const GATHER: Duration = Duration::from_millis(100);
+/// If one look at the store finds at least this many changes of one kind within a second, they are reported as a single event.
+const BURST: usize = 50;
 /// Prefix of the labels that control planes write for each other.
 const OURS: &str = "ursa.io/";
 
@@ -46,17 +51,18 @@ pub(super) fn watch(store: Store, log: EventLog, recorder: Recorder, cancel: Can
                 // cannot be reported.
                 let from = told.max(view.floor());
                 let changes = view.changes_since(from).into_iter().flatten();
-                for changes in changes.filter(|changes| changes.at >= since) {
-                    reports(changes).into_iter().for_each(|report| recorder.record(report));
-                }
+                let found = changes.filter(|changes| changes.at >= since).flat_map(|changes| reports(changes));
+                merge_bursts(found.collect()).into_iter().for_each(|report| recorder.record(report));
                 told = view.revision();
             }
             drop(view);
-            tokio::select! {
-                biased;
-                () = cancel.cancelled() => return,
-                changed = views.changed() => if changed.is_err() { return },
-            }
+            let next = async {
+                Deadline::after(GATHER).passed().await;
+                views.changed().await
+            };
+            let Some(Ok(())) = cancel.run_until_cancelled(next).await else {
+                return;
+            };
         }
     })
 }
@@ -72,11 +78,7 @@ fn reports(changes: &RevisionChanges) -> Vec<Report> {
     }
     let mut found = Vec::new();
     for ((kind, _), (reason, group)) in groups {
-        let did = match reason {
-            Reason::ResourceCreated => "created",
-            Reason::ResourceRemoved => "removed",
-            _ => "changed",
-        };
+        let did = verb(reason).unwrap_or_default();
         if group.len() < MANY {
             let one = |change: &&Change| Report::new(reason, Subject::from(&change.key), format!("it was {did}")).in_zone(zone(change));
             found.extend(group.iter().map(one));
@@ -94,6 +96,46 @@ fn reports(changes: &RevisionChanges) -> Vec<Report> {
         (report.at, report.revision) = (changes.at, Some(changes.revision));
     }
     found
+}
+
+/// Returns the word for the change of a resource, or `None` for any other reason.
+fn verb(reason: Reason) -> Option<&'static str> {
+    match reason {
+        Reason::ResourceCreated => Some("created"),
+        Reason::ResourceChanged => Some("changed"),
+        Reason::ResourceRemoved => Some("removed"),
+        _ => None,
+    }
+}
+
+/// Replaces each burst of changes with one report, which has the place, the time and the revision of the last change.
+fn merge_bursts(all: Vec<Report>) -> Vec<Report> {
+    let first = all.first().map_or(0, |report| report.at.0);
+    let burst_of = |report: &Report| {
+        let did = verb(report.reason).filter(|_| !report.subject.name.is_empty())?;
+        Some((report.at.0.saturating_sub(first) / 1000, report.subject.kind.clone(), did))
+    };
+    let mut sizes: BTreeMap<_, usize> = BTreeMap::new();
+    all.iter()
+        .filter_map(burst_of)
+        .for_each(|burst| *sizes.entry(burst).or_default() += 1);
+    let mut names: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    let merge = |mut report: Report| {
+        let sized = burst_of(&report).and_then(|burst| Some((*sizes.get(&burst)?, burst)));
+        let Some((size, burst @ (_, _, did))) = sized.filter(|(size, _)| *size >= BURST) else {
+            return Some(report);
+        };
+        let names = names.entry(burst).or_default();
+        names.push(std::mem::take(&mut report.subject.name));
+        if names.len() < size {
+            return None;
+        }
+        names.truncate(NAMED);
+        report.message = format!("{size} were {did} within a second, among them {}", names.join(", "));
+        (report.subject.mesh, report.zone) = Default::default();
+        Some(report)
+    };
+    all.into_iter().filter_map(merge).collect()
 }
 
 fn zone(change: &Change) -> &str {
@@ -255,6 +297,28 @@ mod tests {
             (many.len(), many[0].2.as_str()),
             (1, "30 were created at once, among them t00, t01, t02, t03, t04")
         );
+    }
+
+    #[test]
+    fn a_burst_of_one_kind_is_one_event_and_hides_no_other() {
+        let at = |n: usize, step: u64, reason, kind| Report {
+            at: Timestamp(n as u64 * step),
+            ..Report::new(reason, Subject::named(kind, "default", &format!("r{n}")), "").at_revision(n as u64)
+        };
+        let changes = |count, step| Vec::from_iter((0..count).map(|n| at(n, step, Reason::ResourceChanged, Kind::Secret)));
+        assert_eq!(merge_bursts(changes(BURST - 1, 1)).len(), BURST - 1);
+        assert_eq!(
+            merge_bursts(changes(200, 100)).len(),
+            200,
+            "a restarted node finds changes of a long time"
+        );
+        let mut mixed = changes(BURST, 1);
+        mixed.insert(3, at(3, 1, Reason::ResourceRemoved, Kind::Secret));
+        mixed.insert(9, at(9, 1, Reason::ResourceChanged, Kind::MeshTimeout));
+        let merged = merge_bursts(mixed);
+        assert_eq!(Vec::from_iter(merged.iter().map(|one| one.subject.name.as_str())), ["r3", "r9", ""]);
+        assert_eq!(merged[2].message, "50 were changed within a second, among them r0, r1, r2, r3, r4");
+        assert_eq!(merged[2].revision, Some(49), "a restart must not report them again");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use tokio::net::TcpListener;
 use tracing::info;
+use ursa_model::Kind;
 use ursa_runtime::{
     Readiness,
     tasks::{OnExit, Tasks},
@@ -37,7 +38,7 @@ pub(super) async fn group_of(
         timing,
         status: Arc::new(move || NodeStatus::of(&asked.status(), ready.is_ready())),
     };
-    let group = Group::new(config.node_id, claims, observed.clone(), store.subscribe(), about);
+    let group = Group::new(config.node_id, claims, observed.clone(), store.subscribe_to(&[Kind::Zone]), about);
     observe(back, &group, &observed, store.local(), config.data_dir.join("observed")).await;
     (observed, group)
 }

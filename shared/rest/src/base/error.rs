@@ -33,6 +33,7 @@ struct Problem {
     violations: Violations,
     retry_after: Option<u32>,
     challenge: bool,
+    etag: Option<HeaderValue>,
 }
 
 #[derive(Serialize, schemars::JsonSchema)]
@@ -73,6 +74,7 @@ impl Error {
             violations: Violations::default(),
             retry_after: None,
             challenge: false,
+            etag: None,
         }))
     }
 
@@ -165,6 +167,16 @@ impl Error {
     /// 412: a precondition of the request, such as `If-Match` or `If-None-Match`, is not met.
     pub(crate) fn precondition_failed(detail: String) -> Self {
         Self::new(StatusCode::PRECONDITION_FAILED, "Precondition failed", detail)
+    }
+
+    /// 412 for a write of one resource. `etag` is that of the stored resource, or `None` if there is none.
+    pub(crate) fn not_as_expected(etag: Option<String>) -> Self {
+        let mut error = Self::precondition_failed(match &etag {
+            Some(tag) => format!("the resource has changed: its ETag is {tag}; read it again"),
+            None => "the resource does not exist".to_owned(),
+        });
+        error.0.etag = etag.and_then(|tag| HeaderValue::from_str(&tag).ok());
+        error
     }
 
     /// Converts the error into violations for a response about several resources. `of` names the resource that failed.
@@ -411,6 +423,9 @@ impl IntoResponse for Error {
         let mut response = (problem.status, axum::Json(body)).into_response();
         if let Some(seconds) = problem.retry_after {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        if let Some(etag) = &problem.etag {
+            response.headers_mut().insert(header::ETAG, etag.clone());
         }
         if problem.challenge {
             response

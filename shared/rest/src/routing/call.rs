@@ -26,9 +26,10 @@ use ursa_model::{
         access_role::{Access, Action},
     },
 };
+use ursa_pki::token;
 use ursa_questions::{question::Question, survey::Survey};
 use ursa_runtime::serve::ShutdownSignal;
-use ursa_state::{Catalog, RequestId, Revision};
+use ursa_state::{Basis, Catalog, RequestId, Revision};
 
 use super::operation::{Operation, Right};
 use super::shared::Shared;
@@ -60,9 +61,9 @@ const MAX_IDEMPOTENCY_KEY: usize = 255;
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) catalog: Catalog,
-    /// The Raft leader's term, if `catalog` is a provisional view, that is, one that no quorum has confirmed. Such a view may be used only
-    /// for a write that is committed in this term.
-    pub(crate) term: Option<u64>,
+    /// Set if `catalog` is a provisional view, that is, one that no quorum has confirmed. Such a view may be used only for a write that is
+    /// committed on this basis.
+    pub(crate) basis: Option<Basis>,
     pub(crate) caller: Caller,
     pub(crate) https: bool,
 }
@@ -71,8 +72,8 @@ pub(crate) struct Context {
 pub struct Call {
     pub(crate) shared: Arc<Shared>,
     pub(crate) catalog: Catalog,
-    /// The Raft term of a store view that no quorum has confirmed, see [`Context::term`]. Only [`Right::WriteKind`] allows one.
-    pub(crate) term: Option<u64>,
+    /// Set for a store view that no quorum has confirmed, see [`Context::basis`]. Only [`Right::WriteKind`] allows one.
+    pub(crate) basis: Option<Basis>,
     pub caller: Caller,
     pub query: Query,
     pub(crate) method: Method,
@@ -103,7 +104,7 @@ impl Call {
         Ok(Self {
             shared,
             catalog: context.catalog,
-            term: context.term,
+            basis: context.basis,
             caller: context.caller,
             query: Query::parse(&parts.uri)?,
             method: parts.method,
@@ -126,25 +127,29 @@ impl Call {
     /// If the request's store view is provisional (not confirmed by a Raft quorum), replaces it with a linearizable view and authenticates
     /// the caller again.
     pub(crate) async fn refresh(&mut self) -> Result<(), Error> {
-        if self.term.is_none() {
+        if self.basis.is_none() {
             return Ok(());
         }
         let newest = self.api().backend.catalog(Freshness::Linearizable).await;
-        self.catalog = newest.map_err(|unavailable| Error::unavailable(&unavailable))?;
-        self.term = None;
-        self.roles = OnceLock::new();
-        match self.shared.authenticate(&self.catalog, &self.headers, OffsetDateTime::now_utc()) {
-            Ok((user, jti)) => {
-                self.caller.user = user;
-                self.caller.jti = jti;
-                Ok(())
-            }
-            Err(reason) => {
-                let reason = self.shared.why_refused(&self.headers, &reason);
-                audit::token_refused(self.caller.peer, &self.method, self.uri.path(), &reason);
-                Err(Error::unauthenticated())
-            }
-        }
+        let newest = newest.map_err(|unavailable| Error::unavailable(&unavailable))?;
+        self.switch_to(newest, None).map_err(|reason| {
+            let reason = self.shared.why_refused(&self.headers, &reason);
+            audit::token_refused(self.caller.peer, &self.method, self.uri.path(), &reason);
+            Error::unauthenticated()
+        })
+    }
+
+    /// Replaces an outdated provisional view with this node's newer one. Returns `false` if that view does not accept the caller.
+    pub(crate) async fn catch_up(&mut self, basis: Basis) -> bool {
+        let newer = self.api().backend.catalog(Freshness::Stale).await;
+        newer.is_ok_and(|newer| self.switch_to(newer, Some(basis)).is_ok())
+    }
+
+    /// Serves the request from another store view, and authenticates the caller on it.
+    fn switch_to(&mut self, catalog: Catalog, basis: Option<Basis>) -> Result<(), token::Error> {
+        (self.catalog, self.basis, self.roles) = (catalog, basis, OnceLock::new());
+        (self.caller.user, self.caller.jti) = self.shared.authenticate(&self.catalog, &self.headers, OffsetDateTime::now_utc())?;
+        Ok(())
     }
 
     /// Takes a permit for a request that waits until zones have received a change. `None` if too many requests are waiting already.
@@ -222,7 +227,10 @@ impl Call {
         if self.is_admin() {
             return Ok(());
         }
-        audit::denied(&self.caller, &self.method, self.uri.path(), &what, &self.api().events);
+        // A denial on a provisional view is not final: the request is checked again on the newest view.
+        if self.basis.is_none() {
+            audit::denied(&self.caller, &self.method, self.uri.path(), &what, &self.api().events);
+        }
         Err(Error::denied(&self.caller.user, what))
     }
 
@@ -283,7 +291,11 @@ impl Call {
             (None, Some(_)) => Access::Create,
             (Some(_), Some(_)) => Access::Update,
         };
-        let specs: Vec<&Value> = existing.map(|existing| &*existing.spec).into_iter().chain(spec).collect();
+        if self.is_admin() {
+            return Ok(());
+        }
+        let stored = existing.map(|existing| existing.spec.value());
+        let specs: Vec<&Value> = stored.as_deref().into_iter().chain(spec).collect();
         self.require(&[Action::on(access, key, &specs)], of_kind(key.kind()))
     }
 

@@ -83,14 +83,14 @@ fn refuse_write(shared: &Shared, request: &Request, catalog: &Catalog, why: Stri
 pub(crate) async fn gate_early(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     if changes_one(&request)
         && freshness(&shared, &request).is_ok()
-        && let Some((catalog, term)) = shared.api.backend.provisional().await
+        && let Some((catalog, basis)) = shared.api.backend.provisional().await
         && let Ok(context) = identify(&shared, &request, &catalog)
     {
         audit::token_used(&context.caller, request.method(), request.uri().path());
-        let term = Some(term);
-        return answer(Context { term, ..context }, &catalog, request, next).await;
+        let basis = Some(basis);
+        return answer(Context { basis, ..context }, &catalog, request, next).await;
     }
-    gate(State(shared), request, next).await
+    Box::pin(gate(State(shared), request, next)).await
 }
 
 async fn answer(context: Context, catalog: &Catalog, mut request: Request, next: Next) -> Response {
@@ -167,7 +167,7 @@ fn identify(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Con
     }
     Ok(Context {
         catalog: catalog.clone(),
-        term: None,
+        basis: None,
         caller: Caller { user, jti, peer },
         https,
     })

@@ -1,19 +1,23 @@
-//! Tests writes that the Raft leader plans on a provisional view. That is the leader's local state, used without first confirming with a
+//! Tests writes that a node plans on a provisional view. That is the node's local state, used without first confirming with a
 //! quorum that it is the newest.
 
 use super::*;
 use crate::Info;
 use parking_lot::Mutex;
 use ursa_backend::{Backend, BoxFuture, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
-use ursa_state::{Applied, Catalog};
+use ursa_state::{Applied, Basis, Catalog};
 
 const PATH: &str = "/meshes/default/meshtrafficpermissions/p";
+/// The basis of the fake node's provisional view.
+const FIRST: Basis = Basis::Follower { revision: 1 };
 
 /// The outcome that the fake leader gives to a write that was planned on its local, unconfirmed view.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Outcome {
     Committed,
     Deposed,
+    /// The leader refuses the node's first view as outdated, and commits the second proposal.
+    Behind,
     /// The caller does not learn the outcome. The value says whether the proposal was committed.
     Unknown(bool),
 }
@@ -47,16 +51,16 @@ impl Backend for Leader {
         }
     }
 
-    fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, u64)>> {
-        Box::pin(async { Some((self.old.clone().unwrap_or_else(|| self.memory.now()), 5)) })
+    fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, Basis)>> {
+        Box::pin(async { Some((self.old.clone().unwrap_or_else(|| self.memory.now()), FIRST)) })
     }
 
-    fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
-        assert_eq!(term, 5);
+    fn propose_on(&self, basis: Basis, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
         self.seen.lock().push("early");
         Box::pin(async move {
             match self.outcome {
-                Outcome::Committed => Ok(self.memory.propose(set).await?),
+                Outcome::Behind if basis == FIRST => Err(ProvisionalProposeError::Behind(Basis::CaughtUp { term: 5 })),
+                Outcome::Committed | Outcome::Behind => Ok(self.memory.propose(set).await?),
                 Outcome::Deposed => Err(ProvisionalProposeError::Deposed),
                 Outcome::Unknown(committed) => {
                     if committed {
@@ -232,10 +236,70 @@ async fn a_token_that_was_revoked_meanwhile_writes_nothing() {
     let list = json!({"type": "GlobalSecret", "name": "user-token-revocations", "data": base64(&id)});
     server.put("/global-secrets/user-token-revocations", list).await.is(201);
     let before = server.memory.fingerprint();
-    let (late, _) = led(&server, Some(old), Outcome::Deposed);
-    late.put(PATH, a_permission("default", "p")).await.is(401);
-    late.delete(PATH).await.is(401);
-    assert_eq!(server.memory.fingerprint(), before);
+    for outcome in [Outcome::Deposed, Outcome::Behind] {
+        let (late, _) = led(&server, Some(old.clone()), outcome);
+        late.put(PATH, a_permission("default", "p")).await.is(401);
+        late.delete(PATH).await.is(401);
+        assert_eq!(server.memory.fingerprint(), before);
+    }
+}
+
+#[tokio::test]
+async fn a_follower_that_was_behind_plans_again_without_a_barrier() {
+    let server = Server::global().await;
+    let old = server.memory.now();
+    server.put(PATH, a_permission("default", "p")).await.is(201);
+    let (late, follower) = led(&server, Some(old), Outcome::Behind);
+    // The first plan would have created the resource.
+    late.put(PATH, a_permission("default", "p")).await.is(200);
+    assert_eq!(seen(&follower), ["early", "early"]);
+}
+
+#[tokio::test]
+async fn a_conditional_write_that_loses_a_race_changes_nothing_and_gets_the_new_tag() {
+    let server = Server::global().await;
+    let (absent, mut body) = (server.memory.now(), a_permission("default", "p"));
+    server.put(PATH, body.clone()).await.is(201);
+    let (read, tag) = (server.memory.now(), server.get(PATH).await.header("etag").to_owned());
+    body["labels"] = json!({"by": "another"});
+    server.put(PATH, body.clone()).await.is(200);
+    let (newest, before) = (
+        server.get(PATH).await.header("etag").to_owned(),
+        server.memory.now().durable.revision(),
+    );
+    body["labels"] = json!({"by": "me"});
+    // Each write is planned on a view from before the other write, and committed after it. The last one has the newest view.
+    for (old, method, condition) in [
+        (Some(read.clone()), Method::PUT, ("if-match", tag.as_str())),
+        (Some(read), Method::DELETE, ("if-match", &tag)),
+        (Some(absent), Method::PUT, ("if-none-match", "*")),
+        (None, Method::PUT, ("if-match", &tag)),
+    ] {
+        let (late, _) = led(&server, old, Outcome::Committed);
+        let request = Request::builder().method(method).uri(PATH).header(condition.0, condition.1);
+        let request = request.header(header::AUTHORIZATION, format!("Bearer {}", server.admin));
+        let request = request
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(Body::from(body.to_string()));
+        assert_eq!(late.send(request.unwrap()).await.is(412).header("etag"), newest);
+        assert_eq!(server.memory.now().durable.revision(), before);
+    }
+}
+
+#[tokio::test]
+async fn roles_count_as_the_newest_view_has_them() {
+    let (server, jane) = super::roles::with_rules(json!([{"types": ["MeshTrafficPermission"], "access": ["CREATE", "UPDATE"]}])).await;
+    let (with_role, body) = (server.memory.now(), a_permission("default", "p"));
+    let binding = server.get("/access-role-bindings/shop").await.is(200).json();
+    server.delete("/access-role-bindings/shop").await.is(200);
+    let without_role = server.memory.now();
+    let (late, _) = led(&server, Some(with_role), Outcome::Behind);
+    jane.call(&late, Method::PUT, PATH, &body).await.is(403);
+    assert!(server.memory.now().get(&key()).is_none());
+
+    server.put("/access-role-bindings/shop", binding).await.is(201);
+    let (late, _) = led(&server, Some(without_role), Outcome::Behind);
+    jane.call(&late, Method::PUT, PATH, &body).await.is(201);
 }
 
 fn key() -> ResourceKey {

@@ -158,7 +158,8 @@ fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     if !resource.kind().descriptor().policy.is_some_and(|policy| policy.to) {
         return Vec::new();
     }
-    let items = resource.spec.get("to").and_then(Value::as_array).into_iter().flatten();
+    let spec = resource.spec.value();
+    let items = spec.get("to").and_then(Value::as_array).into_iter().flatten();
     // A producer policy targets only resources of its own namespace.
     let home = resource.label(K8S_NAMESPACE).filter(|_| Role::of(resource) == Role::Producer);
     let about = |(i, item): (usize, &Value)| {
@@ -202,7 +203,7 @@ fn of_stored(stored: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<Strin
     }
     // Ignore a validation error. A resource that was synced from another control plane may violate the rules for user writes and still
     // work.
-    let written = kind.written(&stored.spec).ok();
+    let written = kind.written(&stored.spec.value()).ok();
     let of_spec = written.into_iter().flat_map(|ParsedSpec { warnings, harmful, .. }| {
         let harmful = harmful
             .0

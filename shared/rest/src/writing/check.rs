@@ -59,7 +59,7 @@ pub(crate) fn document(
     let labels = rules::compute_labels(site, kind, mesh, name, document.labels.clone(), &document.spec);
     if let Some(existing) = existing {
         checks.add(UPDATE_LABELS, rules::check_owned(site, existing));
-        let current = rules::compute_labels(site, kind, mesh, name, existing.labels.clone(), &existing.spec);
+        let current = rules::compute_labels(site, kind, mesh, name, existing.labels.clone(), &existing.spec.value());
         checks.add(UPDATE_LABELS, rules::check_immutable(&current, &labels));
     }
     let title = if existing.is_some() { UPDATE } else { CREATE };

@@ -17,7 +17,7 @@ use ursa_state::{Catalog, Expect, Op, Put};
 use super::check;
 use super::rollout_guard::{is_in_rollout, keep};
 use super::rules::{self, Document};
-use super::write::{Decision, NO_VERSION, PlanWrite, Write, WriteId, decide_and_commit, now_ns};
+use super::write::{Decision, NO_VERSION, PlanWrite, Write, WriteId, decide_and_commit, names_version, now_ns};
 use crate::base::{Answer, Envelope, Error, RawAnswer, body, etag};
 use crate::reading::{
     resource::key,
@@ -147,12 +147,14 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
     })
 }
 
-/// Checks `If-Match` and `If-None-Match`. Returns `None` if the headers are absent or their conditions are met. A failed condition is an
-/// error, unless `repeat` says that the request may be a retry. The first attempt may be the reason why the condition fails now, so this
-/// function then returns a store precondition that cannot be met. The store returns the first attempt's result if it knows the request id,
-/// and otherwise rejects the write. Source: RFC 9110, section 13.1.
+/// Checks `If-Match` and `If-None-Match`. If they are met, returns the store precondition that keeps them true until the write is
+/// committed, or `None` if the write needs none of its own. A failed condition is an error, unless `repeat` says that the request may be a
+/// retry. The first attempt may be the reason why the condition fails now, so this function then returns a store precondition that cannot
+/// be met. The store returns the first attempt's result if it knows the request id, and otherwise rejects the write. Source: RFC 9110,
+/// section 13.1.
 fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<Expect>, Error> {
-    let present = call.catalog.get(subject).map(|resource| etag(resource));
+    let stored = call.catalog.get(subject);
+    let present = stored.map(|resource| etag(resource));
     let names = |header: HeaderName| {
         let tags = call
             .headers
@@ -163,15 +165,12 @@ fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> R
         Some(present.as_ref().is_some_and(is_there))
     };
     if names(header::IF_MATCH) != Some(false) && names(header::IF_NONE_MATCH) != Some(true) {
-        return Ok(None);
+        return Ok(stored.filter(|_| names_version(call)).map(|stored| Expect::Version(stored.version)));
     }
     if repeat {
         return Ok(Some(Expect::Version(NO_VERSION)));
     }
-    Err(Error::precondition_failed(match present {
-        Some(tag) => format!("the resource has changed: its ETag is {tag}; read it again"),
-        None => "the resource does not exist".to_owned(),
-    }))
+    Err(Error::not_as_expected(present))
 }
 
 /// The ops and warnings for writing one resource.

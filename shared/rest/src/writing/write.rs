@@ -4,7 +4,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use tracing::error;
@@ -12,11 +12,11 @@ use ursa_api::writes::WriteResult;
 use ursa_backend::{Freshness, ProposeError, ProvisionalProposeError};
 use ursa_model::{ResourceKey, Timestamp};
 use ursa_runtime::{error::Chain, stages};
-use ursa_state::{Applied, Catalog, Changeset, Op, OpError, OpResult, RequestId};
+use ursa_state::{Applied, Basis, Catalog, Changeset, Op, OpError, OpResult, RequestId};
 use uuid::Uuid;
 
 use super::{ownership, rollout_guard::Aborts};
-use crate::base::{Answer, Error, body, forward, json};
+use crate::base::{Answer, Error, body, etag, forward, json};
 use crate::routing::{Call, Input, REQUEST_ID_HEADER, set_revision};
 use crate::{access::audit, reading::wait::Wait, warnings};
 
@@ -123,22 +123,34 @@ pub(crate) trait PlanWrite: Sync {
 }
 
 /// The error for a write that was planned on a possibly outdated store view. The caller must plan the write again.
-pub(crate) struct Replan {
-    /// Whether the outcome of the write's first proposal is unknown, so that it may still be committed.
-    doubt: bool,
+#[derive(Debug)]
+pub(crate) enum Replan {
+    /// Nothing was changed.
+    OnNewest,
+    /// Nothing was changed, and this node's own view is now new enough for a proposal on this basis.
+    OnOwn(Basis),
+    /// The outcome of the proposal is unknown, so it may still be committed.
+    InDoubt,
 }
 
-/// Plans a write, proposes it, and builds the response. The first plan may use the leader's local view, which no quorum has confirmed. If
-/// that plan is not committed in the leader's Raft term, the write is planned again on the newest view.
+/// Plans a write, proposes it, and builds the response. The first plan may use this node's own view, which no quorum has confirmed. If
+/// that plan is not committed, the write is planned again on a newer view.
 pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl PlanWrite) -> Answer<WriteResult> {
     // If the first proposal ends with an unknown outcome, this holds the name of its resource, for the audit log.
     let mut doubtful: Option<String> = None;
-    if call.term.is_some() {
+    while call.basis.is_some() {
         if let Ok(decision) = asked.decide(call, id.chosen).await {
             let subject = decision.write.subject.clone();
             match commit(call, decision, false).await {
                 Ok(response) => return forward(response),
-                Err(again) => doubtful = again.doubt.then_some(subject),
+                // The leader refuses a view as outdated at most once, because it checks only the term of the second proposal.
+                Err(Replan::OnOwn(basis)) => {
+                    if call.catch_up(basis).await {
+                        continue;
+                    }
+                }
+                Err(Replan::OnNewest) => {}
+                Err(Replan::InDoubt) => doubtful = Some(subject),
             }
         }
         if let Err(error) = call.refresh().await {
@@ -161,7 +173,7 @@ pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl
             return forward(response);
         }
     };
-    error!(doubt = again.doubt, "a write could not be decided on the newest state");
+    error!(?again, "a write could not be decided on the newest state");
     Err(Error::outcome_unknown(id.client))
 }
 
@@ -173,10 +185,30 @@ fn unknown(call: &Call, subject: &str, id: WriteId) -> Error {
 
 async fn commit(call: &Call, decision: Decision, doubt: bool) -> Result<Response, Replan> {
     let Decision { write, subject, title } = decision;
-    try_commit(call, write, doubt, |applied, _, warnings| {
+    try_commit(call, write, doubt, |applied, after, warnings| {
+        if has_lost_condition(call, applied, &subject) {
+            let stored = after.and_then(|after| after.get(&subject));
+            return Error::not_as_expected(stored.map(|stored| etag(stored))).into_response();
+        }
         answer(applied, &subject, warnings, title)
     })
     .await
+}
+
+/// Whether the request's `If-Match` names versions of the resource, and not just any version.
+pub(super) fn names_version(call: &Call) -> bool {
+    call.headers
+        .get(header::IF_MATCH)
+        .is_some_and(|tags| tags.as_bytes().trim_ascii() != b"*")
+}
+
+/// Whether the store rejected a write because another write has made the request's `If-Match` or `If-None-Match` false.
+fn has_lost_condition(call: &Call, applied: &Applied, subject: &ResourceKey) -> bool {
+    match &applied.rejected {
+        Some((_, OpError::Conflict { key, want, .. })) => key == subject && (*want == NO_VERSION || names_version(call)),
+        Some((_, OpError::Exists(key))) => key == subject && call.headers.get(header::IF_NONE_MATCH).is_some_and(|tags| tags == "*"),
+        _ => false,
+    }
 }
 
 /// Proposes a write. `answer` builds the response from three inputs: the outcome, a view that includes the write, and the warnings.
@@ -212,7 +244,7 @@ async fn try_commit(
         Ok(checked) => checked,
         // The check failed on a store view that may be outdated. Plan the write again on the newest view, in which a conflicting rollout
         // may have ended.
-        Err(_) if call.term.is_some() => return Err(Replan { doubt: false }),
+        Err(_) if call.basis.is_some() => return Err(Replan::OnNewest),
         Err(_) if doubt => return Ok(unknown(call, &subject, id).into_response()),
         Err(error) => return Ok(error.into_response()),
     };
@@ -222,13 +254,14 @@ async fn try_commit(
     let mut set = Changeset::atomic(id.store, Timestamp::now(), ops);
     set.actor = call.caller.user.name.clone();
     let backend = &call.api().backend;
-    let outcome = match call.term {
+    let outcome = match call.basis {
         None => backend.propose(set).await,
-        Some(term) => match backend.propose_in(term, set).await {
+        Some(basis) => match backend.propose_on(basis, set).await {
             Ok(applied) => Ok(applied),
             Err(ProvisionalProposeError::Failed(error)) => Err(error),
-            Err(ProvisionalProposeError::Deposed) => return Err(Replan { doubt: false }),
-            Err(ProvisionalProposeError::OutcomeUnknown) => return Err(Replan { doubt: true }),
+            Err(ProvisionalProposeError::Deposed) => return Err(Replan::OnNewest),
+            Err(ProvisionalProposeError::Behind(basis)) => return Err(Replan::OnOwn(basis)),
+            Err(ProvisionalProposeError::OutcomeUnknown) => return Err(Replan::InDoubt),
         },
     };
     let committed_ns = now_ns();

@@ -129,7 +129,11 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
             let id = entry.id();
             match payload(entry) {
                 Payload::Command(proposal) => {
-                    state.apply(id.index, proposal.command());
+                    let command = proposal.take_command().map_err(|error| RecoverError::NoFolder {
+                        dir: dir.to_owned(),
+                        reason: format!("entry {id}: {error}"),
+                    })?;
+                    state.apply(id.index, &command);
                     doubtful += u64::from(id.index > committed_index);
                 }
                 Payload::Blank => state.skip(id.index),

@@ -19,8 +19,8 @@ use super::Error;
 use crate::disk::is_refusal;
 use crate::seal::{DataKey, KeyId, Keys, Location, OVERHEAD};
 
-/// Size of sled's page cache, in bytes.
-const PAGE_CACHE: u64 = 16 << 20;
+/// Size of sled's page cache, in bytes. It is small, because the database is mostly written, and the kernel caches its file too.
+const PAGE_CACHE: u64 = 2 << 20;
 /// How long to wait for sled's file lock. A database that this process has just dropped keeps the lock for a moment.
 const LOCK: Duration = Duration::from_secs(5);
 /// Maximum number of changes and of bytes per batch when a whole database is copied. sled keeps a batch in memory.

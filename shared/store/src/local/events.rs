@@ -161,16 +161,18 @@ impl Writer {
     fn forget(&mut self, db: &Db, keep: &Retention) -> Result<(), Error> {
         let now = now();
         let oldest = keep.max_age.map_or(0, |age| now.saturating_sub(micros(age)));
-        let mut batch = Batch::default();
+        let (mut batch, mut first_kept) = (Batch::default(), 0);
         db.scan(Table::Events, ALL, false, |key, value| {
             if id_of(key) >= oldest && self.bytes <= keep.max_bytes {
                 return Ok(ControlFlow::Break(()));
             }
+            first_kept = id_of(key).saturating_add(1);
             self.bytes = self.bytes.saturating_sub(value.size());
             batch.remove(Table::Events, key);
             Ok(ControlFlow::Continue(()))
         })?;
-        let since = now.saturating_sub(micros(REPEAT_WINDOW)).max(oldest);
+        // Forget the deleted events too. A repetition would otherwise subtract their size a second time.
+        let since = now.saturating_sub(micros(REPEAT_WINDOW)).max(first_kept);
         self.recent.retain(|_, recent| recent.id >= since);
         if batch.is_empty() { Ok(()) } else { db.apply(batch) }
     }

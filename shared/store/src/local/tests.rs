@@ -221,6 +221,32 @@ async fn the_oldest_are_forgotten_by_size_and_by_age() {
 }
 
 #[tokio::test]
+async fn events_that_return_after_their_deletion_stay_within_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let local = open(dir.path(), "boot");
+    let log = EventLog::new(local, 7, Retention { max_bytes: 20_000, ..KEEP });
+    let (recorder, queue) = Recorder::new();
+    let cancel = CancellationToken::new();
+    let running = tokio::spawn(log.clone().run(recorder.clone(), queue, cancel.clone()));
+    for round in 0..2 {
+        (0..400).for_each(|n: u32| recorder.record(report(Reason::ProxyConnected, &n.to_string(), "connected")));
+        let last = format!("end-{round}");
+        recorder.record(report(Reason::ProxyConnected, &last, ""));
+        // The writer publishes the newest id after it has deleted the oldest events.
+        let is_written = |events: &Vec<Event>| {
+            events
+                .first()
+                .is_some_and(|e| e.subject.name == last && e.id == *log.newest().borrow())
+        };
+        wait::for_state("the events are written", async || all(&log).await, is_written).await;
+        let left = all(&log).await.len();
+        assert!((50..200).contains(&left), "round {round}: {left}");
+    }
+    cancel.cancel();
+    running.await.unwrap();
+}
+
+#[tokio::test]
 async fn it_says_up_to_which_revision_changes_were_told() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");

@@ -22,7 +22,8 @@ struct Slot<E> {
     /// Length of the encoded entry.
     size: usize,
     place: Option<RecordPosition>,
-    item: Option<E>,
+    /// The cached entry. It is boxed, because most slots have none.
+    item: Option<Box<E>>,
 }
 
 /// An entry in memory, or its position on disk.
@@ -112,7 +113,7 @@ impl<E> Memory<E> {
             term: id.term,
             size,
             place,
-            item,
+            item: item.map(Box::new),
         });
         Ok(())
     }
@@ -273,7 +274,7 @@ impl<E: Item> Memory<E> {
             }
             let id = EntryId { term: slot.term, index };
             found.push(match (&slot.item, slot.place) {
-                (Some(item), _) => Found::Here(item.clone()),
+                (Some(item), _) => Found::Here(E::clone(item)),
                 (None, Some(place)) => match self.files.get(&place.segment) {
                     Some(part) => Found::On {
                         id,

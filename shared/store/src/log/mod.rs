@@ -69,8 +69,8 @@ pub struct Options {
     /// A new file is started when the current one reaches this size, in bytes. The default is 8 MiB: small enough that purging frees space
     /// soon, and large enough that the extra syncs for new files do not matter.
     pub segment_bytes: u64,
-    /// Size of the in-memory cache of the newest entries, in bytes. The default is 32 MiB, so that the state machine and slightly lagging
-    /// followers never read from disk.
+    /// Size of the in-memory cache of the newest entries, in bytes. The default is 4 MiB, as much as one batch, so that the state
+    /// machine and slightly lagging followers do not read from disk.
     pub cache_bytes: usize,
     /// Maximum number of jobs in the writer's queue. Callers wait while it is full. The default is 1024.
     pub queue: usize,
@@ -87,7 +87,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             segment_bytes: 8 << 20,
-            cache_bytes: 32 << 20,
+            cache_bytes: 4 << 20,
             queue: 1024,
             batch_bytes: 4 << 20,
             room_bytes: 16 << 20,

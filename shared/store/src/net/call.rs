@@ -28,6 +28,7 @@ pub(crate) enum Method {
     PreVote,
     TransferLeader,
     Propose,
+    ProposeIfCurrent,
     Barrier,
     Hello,
     Members,
@@ -40,6 +41,9 @@ pub(crate) enum CallError {
     /// The call did not reach the other side.
     #[error("not reached: {0}")]
     Unreachable(String),
+    /// The other side runs a version without this method, so the call had no effect.
+    #[error("the node does not know this call")]
+    Unimplemented,
     /// The connection broke. The call may have had its effect.
     #[error("broken off: {0}")]
     Broken(String),
@@ -61,6 +65,7 @@ pub(crate) fn call_error(status: &Status) -> CallError {
     let text = ursa_runtime::error::Chain(status).to_string();
     match status.code() {
         Code::Unavailable => CallError::Unreachable(text),
+        Code::Unimplemented => CallError::Unimplemented,
         _ => CallError::Broken(text),
     }
 }

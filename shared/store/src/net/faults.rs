@@ -36,6 +36,8 @@ pub(crate) struct Faults {
     pub(crate) hides_log_end: AtomicBool,
     /// If set, this node responds like an older version that does not support append streams ([`super::append_stream`]).
     pub(crate) knows_no_append_streams: AtomicBool,
+    /// If set, this node responds like an older version that does not know the call `ProposeIfCurrent`.
+    pub(crate) knows_no_follower_views: AtomicBool,
     /// If set, this node announces these feature levels instead of the ones that it really supports.
     pub(crate) announces: Mutex<Option<Levels>>,
     /// If set, an injected fault interrupts outgoing snapshot transfers at a given byte offset.
@@ -56,6 +58,7 @@ impl Default for Faults {
             cuts: watch::Sender::new(BTreeMap::new()),
             hides_log_end: AtomicBool::new(false),
             knows_no_append_streams: AtomicBool::new(false),
+            knows_no_follower_views: AtomicBool::new(false),
             announces: Mutex::default(),
             snapshot: watch::Sender::new(None),
         }

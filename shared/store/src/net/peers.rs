@@ -295,6 +295,7 @@ impl Peers {
                 Method::PreVote => client.pre_vote(request).await,
                 Method::TransferLeader => client.transfer_leader(request).await,
                 Method::Propose => client.propose(request).await,
+                Method::ProposeIfCurrent => client.propose_if_current(request).await,
                 Method::Barrier => client.barrier(request).await,
                 Method::Hello => client.hello(request).await,
                 Method::Members => client.members(request).await,
@@ -493,7 +494,7 @@ impl Shared {
                 self.told_of_me(node, refusal);
             }
             Err(CallError::InvalidResponse(refusal)) => self.dial.refused(node, refusal),
-            Err(CallError::Unreachable(_) | CallError::Broken(_) | CallError::Timeout(_)) => {}
+            Err(CallError::Unreachable(_) | CallError::Unimplemented | CallError::Broken(_) | CallError::Timeout(_)) => {}
         }
         heard
     }

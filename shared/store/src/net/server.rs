@@ -17,7 +17,9 @@ use uuid::Uuid;
 
 use super::peers::{levels_of, malformed, sixteen};
 use super::receiving::Receiving;
-use super::wire::{self, BarrierCall, Hello, HelloAnswer, ProposeHead, Proposed, SnapshotAsk, SnapshotHave, SnapshotHead};
+use super::wire::{
+    self, BarrierCall, Hello, HelloAnswer, IfCurrent, IfCurrentHead, ProposeHead, Proposed, SnapshotAsk, SnapshotHave, SnapshotHead,
+};
 use super::{PeerNode, Peers, Refusal};
 use crate::codec::Proposal;
 use crate::level::Levels;
@@ -213,6 +215,23 @@ impl RaftService for Service {
                     store.submit_for(proposal, Deadline::after(wait), head.relay).await
                 }
                 Err(reason) => Proposed::Invalid { reason },
+            };
+            Ok(wire::encode(&answer))
+        })
+        .await
+    }
+
+    async fn propose_if_current(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
+        #[cfg(any(test, feature = "testing"))]
+        if self.peers.shared.faults.knows_no_follower_views.load(Ordering::Acquire) {
+            return Err(Status::unimplemented(""));
+        }
+        self.serve(request, Needs::AdmittedMember, |store, payload| async move {
+            let (head, encoded) = wire::decode_with::<IfCurrentHead>(&payload)?;
+            let deadline = Deadline::after(Duration::from_millis(head.wait_ms).min(LONGEST));
+            let answer = match Proposal::decode(encoded) {
+                Ok(proposal) => store.submit_if_current(proposal, head.only_at, deadline).await,
+                Err(reason) => IfCurrent::Proposed(Proposed::Invalid { reason }),
             };
             Ok(wire::encode(&answer))
         })

@@ -122,7 +122,7 @@ pub(crate) async fn arrived(peers: &Peers, node: u64, id: &str, size: u64) -> Re
             Ok(if have.offset < size { have.offset } else { 0 })
         }
         // The follower may run an older version that cannot report its progress, so send the snapshot from the beginning.
-        Err(CallError::Broken(_)) => Ok(0),
+        Err(CallError::Unimplemented | CallError::Broken(_)) => Ok(0),
         Err(error) => Err(error),
     }
 }

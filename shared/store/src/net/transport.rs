@@ -54,6 +54,7 @@ impl Method {
             Self::PreVote => "PreVote",
             Self::TransferLeader => "TransferLeader",
             Self::Propose => "Propose",
+            Self::ProposeIfCurrent => "ProposeIfCurrent",
             Self::Barrier => "Barrier",
             Self::Hello => "Hello",
             Self::Members => "Members",

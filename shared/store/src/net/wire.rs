@@ -125,6 +125,34 @@ pub(crate) struct ProposeHead {
     pub(crate) relay: bool,
 }
 
+/// The header of a proposal that a follower has planned on its own view. The proposal follows as after a [`ProposeHead`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IfCurrentHead {
+    /// How long the caller waits for the response, in milliseconds.
+    pub(crate) wait_ms: u64,
+    pub(crate) only_at: OnlyAt,
+}
+
+/// The state of the leader in which it may accept a proposal that a follower has planned on its own view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum OnlyAt {
+    Revision(u64),
+    Term(u64),
+}
+
+/// The response to a proposal with an [`IfCurrentHead`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum IfCurrent {
+    /// The leader of this term has a newer view, at this revision. Nothing was changed.
+    Behind {
+        term: u64,
+        revision: u64,
+    },
+    Proposed(Proposed),
+}
+
 /// A request for a read barrier: the log entry that a node must have applied before it serves a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BarrierCall {

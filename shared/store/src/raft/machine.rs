@@ -5,8 +5,8 @@
 //! - The state machine publishes one view for each batch of log entries. A view never contains only a part of a changeset.
 //! - A snapshot is built from a clone of the persistent maps, while the store keeps running. [`SnapshotPolicy`] decides when.
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -27,6 +27,8 @@ use crate::disk;
 use crate::level::{self, LevelFile};
 use crate::log::EntryId;
 use crate::snapshot::{self, Loaded, Meta, RaftSnapshot, Snapshots};
+use crate::store::size::Size;
+use crate::store::watchers::Watchers;
 
 /// Maximum number of entries that are applied before the view is published and the proposals are answered. Publishing wakes every watcher,
 /// so it is batched under load.
@@ -42,6 +44,8 @@ pub(crate) struct Machine {
     members: StoredMembershipOf<TypeConfig>,
     snapshots: Arc<Snapshots>,
     views: watch::Sender<View>,
+    watchers: Arc<Watchers>,
+    size: Arc<Size>,
     /// The newest log entry that has been applied and published to readers.
     seen: watch::Sender<Option<EntryId>>,
     disk: Arc<dyn disk::Disk>,
@@ -91,6 +95,8 @@ impl Machine {
             members: StoredMembershipOf::<TypeConfig>::default(),
             snapshots,
             views,
+            watchers: Arc::default(),
+            size: Arc::default(),
             seen: watch::Sender::new(None),
             disk,
             noted,
@@ -109,6 +115,16 @@ impl Machine {
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<View> {
         self.views.subscribe()
+    }
+
+    /// Returns the subscribers that want only some changes. Their watches close when this state machine is dropped.
+    pub(crate) fn watchers(&self) -> Weak<Watchers> {
+        Arc::downgrade(&self.watchers)
+    }
+
+    /// Returns the size of the published view.
+    pub(crate) fn size(&self) -> Arc<Size> {
+        self.size.clone()
     }
 
     /// Returns a watch of the newest log entry that has been applied and published to readers.
@@ -175,7 +191,10 @@ impl Machine {
     fn publish(&self) {
         let level = level::of(self.state.feature_level());
         self.level.send_if_modified(|known| std::mem::replace(known, level) != level);
-        self.views.send_replace(self.state.view().clone());
+        let view = self.state.view();
+        self.size.count(view);
+        self.views.send_replace(view.clone());
+        self.watchers.publish(view);
         self.seen.send_replace(self.applied);
     }
 }
@@ -194,7 +213,11 @@ impl Machine {
             self.applied = Some(entry_id(&entry.log_id));
             return true;
         }
-        twice.push((entry.log_id.index, proposal.command().clone()));
+        twice.extend(
+            proposal
+                .command()
+                .map(|command| (entry.log_id.index, Arc::unwrap_or_clone(command))),
+        );
         false
     }
 
@@ -232,11 +255,6 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 if self.wrong_from_the_start(&entry, &mut twice) {
                     continue;
                 }
-                if let EntryPayload::Normal(proposal) = &entry.payload
-                    && let Command::RaiseFeatureLevel { level } = proposal.command()
-                {
-                    self.rise(*level).await?;
-                }
                 let bytes = match &entry.payload {
                     EntryPayload::Normal(proposal) => proposal.size(),
                     EntryPayload::Blank | EntryPayload::Membership(_) => 0,
@@ -245,7 +263,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
                     self.snapshot_requests.long.notify_one();
                 }
                 let reply = match &entry.payload {
-                    EntryPayload::Normal(proposal) => Some(self.state.apply(entry.log_id.index, proposal.command())),
+                    EntryPayload::Normal(proposal) => {
+                        let command = proposal.take_command()?;
+                        if let Command::RaiseFeatureLevel { level } = *command {
+                            self.rise(level).await?;
+                        }
+                        Some(self.state.apply(entry.log_id.index, &command))
+                    }
                     EntryPayload::Blank => {
                         self.state.skip(entry.log_id.index);
                         None

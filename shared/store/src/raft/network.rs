@@ -94,6 +94,7 @@ impl Connection {
         match error {
             CallError::Unreachable(reason) => RPCError::Unreachable(Unreachable::from_string(reason)),
             CallError::Broken(reason) => RPCError::Network(NetworkError::from_string(reason)),
+            CallError::Unimplemented => RPCError::Network(NetworkError::from_string(CallError::Unimplemented)),
             CallError::Timeout(limit) => RPCError::Timeout(self.timeout(action, limit)),
             // Report the member as unreachable, so that openraft backs off. A fast retry is useless until an operator corrects the
             // configuration.

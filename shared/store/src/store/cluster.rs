@@ -127,7 +127,11 @@ impl Store {
                 );
             }
         }
-        let (members, views, known) = (inner.raft.server_metrics(), inner.views.clone(), peers.clone());
+        let (members, views, known) = (
+            inner.raft.server_metrics(),
+            self.subscribe_to(&[ursa_model::Kind::Config]),
+            peers.clone(),
+        );
         let ending = closing.clone();
         tasks.spawn("store-roster", OnExit::Ignore, |cancel| {
             crate::background::until(cancel, ending, super::members::follow(members, views, known))

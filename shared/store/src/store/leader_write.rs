@@ -18,7 +18,7 @@
 //! that does not know that it was deposed, and `src/tests/early.rs` of `ursa-rest` tests such a node behind the REST API.
 use futures::future::BoxFuture;
 use ursa_runtime::lease::Deadline;
-use ursa_state::{Applied, Changeset, Command, View};
+use ursa_state::{Applied, Basis, Changeset, Command, View};
 
 use super::Store;
 use super::submit::replaced;
@@ -26,12 +26,14 @@ use crate::defects::{self, Defect};
 use crate::error::Error;
 use crate::net::wire::Proposed;
 
-/// Why [`Store::propose_in`] did not commit a changeset, or cannot confirm that it did.
+/// Why [`Store::propose_in`] or [`Store::propose_on`] did not commit a changeset, or cannot confirm that it did.
 #[derive(Debug)]
 pub enum LeaderWriteError {
-    /// This node is no longer the leader in the Raft term that the caller passed. Nothing was changed. Validate the write again after a
-    /// read barrier.
+    /// No leader could confirm the view on which the write was planned. Nothing was changed. Validate the write again after a read barrier.
     Deposed,
+    /// The follower's view was outdated, and this node has caught up since. Nothing was changed. Validate the write again on
+    /// [`Store::view`], and propose it with this basis.
+    Behind(Basis),
     /// The changeset may have been accepted, and another leader may still commit it. This is like [`Error::Unknown`], but there is still
     /// time to send the changeset again.
     OutcomeUnknown(String),
@@ -90,24 +92,29 @@ impl Store {
                     }
                 }
             };
-            match proposed {
-                Ok(Proposed::Done { applied, .. }) => match applied.rejected {
-                    Some((op, reason)) => Err(LeaderWriteError::Failed(Error::Rejected {
-                        op,
-                        reason,
-                        revision: applied.revision,
-                    })),
-                    None => Ok(applied),
-                },
-                Ok(Proposed::NotLeader { .. }) => Err(LeaderWriteError::Deposed),
-                // The deadline has passed, so there is no time to retry.
-                Ok(Proposed::Unknown { reason }) if deadline.has_passed() => Err(LeaderWriteError::Failed(Error::Unknown(reason))),
-                Ok(Proposed::Unknown { reason }) => Err(LeaderWriteError::OutcomeUnknown(reason)),
-                Ok(Proposed::NoSpace { reason }) => Err(LeaderWriteError::Failed(Error::NoSpace(reason))),
-                Ok(Proposed::TooLarge { bytes, limit }) => Err(LeaderWriteError::Failed(Error::TooLarge { bytes, limit })),
-                Ok(Proposed::Invalid { reason }) => Err(LeaderWriteError::Failed(Error::Invalid(reason))),
-                Err(fatal) => Err(LeaderWriteError::Failed(Error::Unknown(self.died(&fatal)))),
-            }
+            let proposed = proposed.map_err(|fatal| LeaderWriteError::Failed(Error::Unknown(self.died(&fatal))))?;
+            outcome(proposed, deadline)
         })
+    }
+}
+
+/// Converts the leader's response to the result of a write that was planned without a read barrier.
+pub(super) fn outcome(proposed: Proposed, deadline: Deadline) -> Result<Applied, LeaderWriteError> {
+    match proposed {
+        Proposed::Done { applied, .. } => match applied.rejected {
+            Some((op, reason)) => Err(LeaderWriteError::Failed(Error::Rejected {
+                op,
+                reason,
+                revision: applied.revision,
+            })),
+            None => Ok(applied),
+        },
+        Proposed::NotLeader { .. } => Err(LeaderWriteError::Deposed),
+        // The deadline has passed, so there is no time to retry.
+        Proposed::Unknown { reason } if deadline.has_passed() => Err(LeaderWriteError::Failed(Error::Unknown(reason))),
+        Proposed::Unknown { reason } => Err(LeaderWriteError::OutcomeUnknown(reason)),
+        Proposed::NoSpace { reason } => Err(LeaderWriteError::Failed(Error::NoSpace(reason))),
+        Proposed::TooLarge { bytes, limit } => Err(LeaderWriteError::Failed(Error::TooLarge { bytes, limit })),
+        Proposed::Invalid { reason } => Err(LeaderWriteError::Failed(Error::Invalid(reason))),
     }
 }

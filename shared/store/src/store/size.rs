@@ -3,16 +3,13 @@
 //! The limit is checked when a write is proposed and never when it is applied, so replicas need not agree on it. Writes that are under way
 //! are not counted yet, so the store can exceed the limit by their size.
 use std::collections::BTreeMap;
-use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use ursa_model::{Kind, Resource};
 use ursa_state::{Changeset, HistoryId, Op, Revision, View, weight};
 
-use super::{Inner, Store};
-use crate::disk;
+use super::Store;
 use crate::error::Error;
 
 /// Size of all resources, without history.
@@ -20,12 +17,19 @@ use crate::error::Error;
 pub(crate) struct Size {
     /// The total size in bytes. It is an atomic, because every proposal reads it.
     bytes: AtomicU64,
-    kinds: Mutex<BTreeMap<Kind, u64>>,
+    counted: Mutex<Counted>,
 }
 
 impl Size {
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Updates the size to that of a newer view.
+    pub(crate) fn count(&self, view: &View) {
+        let mut counted = self.counted.lock();
+        *counted = recount(view, std::mem::take(&mut counted));
+        self.bytes.store(counted.bytes, Ordering::Relaxed);
     }
 }
 
@@ -72,9 +76,9 @@ fn growth(view: &View, set: &Changeset) -> u64 {
 }
 
 impl Store {
-    /// Returns the number of resources of each kind. The counts may lag slightly while many resources change.
+    /// Returns the number of resources of each kind.
     pub fn counts(&self) -> BTreeMap<Kind, u64> {
-        self.inner.size.kinds.lock().clone()
+        self.inner.size.counted.lock().kinds.clone()
     }
 
     /// Checks whether the store may grow by this changeset.
@@ -92,29 +96,6 @@ impl Store {
             return Err(Error::Full { bytes, growth, limit });
         }
         Ok(())
-    }
-}
-
-/// Keeps the resource counts and the total size up to date for as long as the store is open.
-pub(crate) async fn count(inner: Weak<Inner>, mut views: watch::Receiver<View>) {
-    let mut counted = Counted::default();
-    loop {
-        let view = views.borrow_and_update().clone();
-        let Some(disk) = inner.upgrade().map(|inner| inner.disk.clone()) else {
-            return;
-        };
-        let before = std::mem::take(&mut counted);
-        let done = disk::run(&*disk, move || Ok(recount(&view, before))).await;
-        let (Ok(now), Some(inner)) = (done, inner.upgrade()) else {
-            return;
-        };
-        inner.size.bytes.store(now.bytes, Ordering::Relaxed);
-        inner.size.kinds.lock().clone_from(&now.kinds);
-        counted = now;
-        drop(inner);
-        if views.changed().await.is_err() {
-            return;
-        }
     }
 }
 

@@ -320,7 +320,7 @@ impl Store {
     /// deadline passes first, or if another node becomes the leader.
     async fn is_named(&self, proposal: &Proposal, deadline: Deadline) -> bool {
         let named = |view: &View| view.history_id() != HistoryId::default();
-        if named(&self.inner.views.borrow()) || matches!(proposal.command(), Command::Init { .. }) {
+        if named(&self.inner.views.borrow()) || matches!(proposal.command().as_deref(), Ok(Command::Init { .. })) {
             return true;
         }
         let (mut views, mut leads) = (self.inner.views.clone(), self.leader());
@@ -334,7 +334,7 @@ impl Store {
     }
 
     /// Waits until the entry at `index` is applied on this node.
-    async fn seen_here(&self, index: u64, deadline: Deadline) -> Result<(), Error> {
+    pub(super) async fn seen_here(&self, index: u64, deadline: Deadline) -> Result<(), Error> {
         self.applied_here(index, deadline)
             .await
             .map_err(|error| Error::Unknown(format!("the write is committed, but not applied on this node yet: {error}")))
@@ -518,6 +518,7 @@ fn elsewhere(to: &ForwardToLeader<TypeConfig>) -> Option<u64> {
 fn retry(error: CallError) -> Retry {
     match error {
         CallError::Refused(refusal) => Retry::NotNow(refusal.to_string()),
+        CallError::Unimplemented => Retry::NotNow(error.to_string()),
         // The outcome is also unknown for `Unreachable`, because tonic reports that error when a connection times out in the middle of a
         // call.
         error @ (CallError::Unreachable(_) | CallError::Broken(_) | CallError::Timeout(_) | CallError::InvalidResponse(_)) => {

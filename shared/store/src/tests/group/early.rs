@@ -1,7 +1,9 @@
-//! Tests of writes that the leader computes from its local view, without a read barrier.
+//! Tests of writes that a node computes from its local view, without a read barrier.
+use std::sync::atomic::Ordering;
+
 use futures::FutureExt;
 use ursa_runtime::lease::Deadline;
-use ursa_state::Applied;
+use ursa_state::{Applied, Basis, View};
 use ursa_test_kit::{patience, wait};
 
 use super::{Cut, Group, write};
@@ -102,4 +104,67 @@ async fn nothing_is_decided_before_what_followers_may_show_is_applied() {
     write(&store, "n", 2).await.unwrap();
     let (_, view) = lead.await.unwrap();
     assert_eq!(value(&view, "n"), Some(2));
+}
+
+/// Waits until a follower offers a view in which `n` has this value.
+async fn follower_view(store: &Store, n: u64) -> (Basis, View) {
+    wait::until("the follower offers its view", async || {
+        let offered = store.provisional().await;
+        offered.filter(|(basis, view)| matches!(basis, Basis::Follower { .. }) && value(view, "n") == Some(n))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_writes_on_its_view_only_if_the_leader_has_no_newer_one() {
+    let group = Group::of_three_with(super::patient()).await;
+    let leader = group.leader().await;
+    let (leading, follower) = (group.store(leader), group.store(leader % 3 + 1));
+    write(leading, "n", 1).await.unwrap();
+    let (current, _) = follower_view(follower, 1).await;
+    follower.propose_on(current, set("n", 2)).await.unwrap();
+    assert_eq!(value(&follower.view(), "n"), Some(2), "it answers after it has applied the write");
+
+    let (outdated, _) = follower_view(follower, 2).await;
+    write(leading, "other", 1).await.unwrap();
+    let Err(LeaderWriteError::Behind(caught_up)) = follower.propose_on(outdated, set("n", 100)).await else {
+        panic!("a write on an outdated view was not refused");
+    };
+    assert_eq!(value(&follower.view(), "other"), Some(1), "it has caught up");
+    assert_eq!(value(&leading.read().await.unwrap(), "n"), Some(2));
+    // Later writes of others do not refuse the second attempt. Otherwise a busy store would refuse it for ever.
+    write(leading, "other", 2).await.unwrap();
+    follower.propose_on(caught_up, set("n", 3)).await.unwrap();
+
+    // The leader of another term cannot tell what the follower has caught up with.
+    let next = (leader + 1) % 3 + 1;
+    leading
+        .hand_over_to(Some(next), Deadline::after(patience::deadline()))
+        .await
+        .unwrap();
+    write(group.store(next), "n", 4).await.unwrap();
+    follower_view(follower, 4).await;
+    let late = follower.propose_on(caught_up, set("n", 100)).await;
+    assert!(matches!(late, Err(LeaderWriteError::Deposed)), "{late:?}");
+    assert_eq!(value(&follower.read().await.unwrap(), "n"), Some(4));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_leader_sends_a_follower_back_to_the_read_barrier() {
+    let group = Group::of_three_with(super::patient()).await;
+    let leader = group.leader().await;
+    let (leading, follower) = (group.store(leader), group.store(leader % 3 + 1));
+    write(leading, "n", 1).await.unwrap();
+    let (basis, _) = follower_view(follower, 1).await;
+    let faults = &leading.peers().unwrap().shared.faults;
+    faults.knows_no_follower_views.store(true, Ordering::Release);
+    let refused = follower.propose_on(basis, set("n", 100)).await;
+    assert!(matches!(refused, Err(LeaderWriteError::Deposed)), "{refused:?}");
+    // Once the leader has announced the levels of version 0.4, the follower does not even try.
+    *faults.announces.lock() = Some(crate::level::Levels::UNANNOUNCED);
+    wait::until("the follower offers no view", async || {
+        follower.provisional().await.is_none().then_some(())
+    })
+    .await;
+    write(follower, "n", 2).await.unwrap();
 }

@@ -11,6 +11,7 @@ mod rounds;
 mod shortened;
 mod transfer;
 mod usual;
+mod watchers;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -284,7 +284,7 @@ async fn nothing_is_written_before_the_history_has_its_name() {
         for id in 1..=3 {
             let entries = group.store(id).inner().log.read(0..u64::MAX, usize::MAX).await.unwrap();
             let commands = entries.iter().filter_map(|entry| match &entry.payload {
-                openraft::EntryPayload::Normal(proposal) => Some(proposal.command()),
+                openraft::EntryPayload::Normal(proposal) => Some(proposal.command().unwrap().as_ref().clone()),
                 _ => None,
             });
             let first = commands.into_iter().next();

@@ -1,0 +1,123 @@
+//! Lets a follower validate a write against its own view, without a read barrier first. Such a write takes two round trips instead of four.
+//!
+//! The follower sends the revision of its view with the proposal. The leader takes its own view as for a write of its own
+//! ([`super::leader_write`]), and proposes in that term only if both revisions are equal. Equal revisions mean equal resources, so the
+//! commit proves for the follower's view what it would prove for the leader's.
+//!
+//! If the leader's view is newer, the leader responds with its term and revision. The follower waits for that revision, validates again,
+//! and asks only for the same term. So a write takes three round trips while others write too.
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use ursa_runtime::lease::{self, Deadline};
+use ursa_state::{Applied, Basis, Changeset, Command, View};
+
+use super::Store;
+use super::forward::{millis, patience, upload_time};
+use super::leader_write::{LeaderWriteError, outcome};
+use super::submit::replaced;
+use crate::codec::Proposal;
+use crate::defects::{self, Defect};
+use crate::net::call::{CallError, Method};
+use crate::net::wire::{self, IfCurrent, IfCurrentHead, OnlyAt, Proposed};
+use crate::net::{ConnectionClass, Peers};
+
+/// Programs that support this feature level know the call `ProposeIfCurrent`.
+const SINCE_LEVEL: u32 = 2;
+
+impl Store {
+    /// Returns this node's view, and the basis with which [`Store::propose_on`] commits a write that was planned on it. Returns `None` if
+    /// the write needs a read barrier, as while no leader is in contact.
+    pub fn provisional(&self) -> BoxFuture<'_, Option<(Basis, View)>> {
+        Box::pin(async move {
+            if let Some((term, view)) = self.lead().await {
+                return Some((Basis::Leader { term }, view));
+            }
+            self.heard_leader()?;
+            let view = self.view();
+            Some((Basis::Follower { revision: view.revision() }, view))
+        })
+    }
+
+    /// Returns the leader, if it is another node that has just been heard and that accepts writes planned on a follower's view.
+    fn heard_leader(&self) -> Option<(&Peers, u64)> {
+        let (peers, leader) = (self.inner.peers.as_ref()?, (*self.inner.leader.borrow())?);
+        let shared = &peers.shared;
+        let is_heard = shared.leader_heard.lock().is_some_and(|at| at.elapsed() <= shared.lease());
+        let knows = shared
+            .announced
+            .borrow()
+            .get(&leader)
+            .is_some_and(|levels| levels.max >= SINCE_LEVEL);
+        (leader != peers.node_id() && is_heard && knows && self.refusing().is_none()).then_some((peers, leader))
+    }
+
+    /// Like [`Store::propose`], but only if the view that [`Store::provisional`] returned with `basis` was up to date. Give the changeset
+    /// a request id, so that it can be retried safely.
+    ///
+    /// # Errors
+    /// See [`LeaderWriteError`].
+    pub fn propose_on(&self, basis: Basis, set: Changeset) -> BoxFuture<'_, Result<Applied, LeaderWriteError>> {
+        match basis {
+            Basis::Leader { term } => self.propose_in(term, set),
+            Basis::Follower { revision } => Box::pin(self.forward_if_current(OnlyAt::Revision(revision), set)),
+            Basis::CaughtUp { term } => Box::pin(self.forward_if_current(OnlyAt::Term(term), set)),
+        }
+    }
+
+    async fn forward_if_current(&self, only_at: OnlyAt, set: Changeset) -> Result<Applied, LeaderWriteError> {
+        let mut leads = self.leader();
+        leads.mark_unchanged();
+        let (peers, leader) = self.heard_leader().ok_or(LeaderWriteError::Deposed)?;
+        let proposal = self.proposal(&Command::Change(set)).map_err(LeaderWriteError::Failed)?;
+        let deadline = Deadline::after(self.outlasting_a_failover(self.inner.config.propose_timeout) + upload_time(&proposal));
+        let wait = deadline.remaining().min(patience(peers) + upload_time(&proposal));
+        let answer = tokio::select! {
+            biased;
+            answer = ask(peers, leader, only_at, &proposal, wait) => answer,
+            () = replaced(&mut leads, leader) => return Err(LeaderWriteError::OutcomeUnknown("the leader changed".to_owned())),
+        };
+        match answer {
+            Ok(IfCurrent::Behind { term, revision }) => Err(match self.wait_applied(revision, Deadline::after(patience(peers))).await {
+                Ok(_) => LeaderWriteError::Behind(Basis::CaughtUp { term }),
+                Err(_) => LeaderWriteError::Deposed,
+            }),
+            Ok(IfCurrent::Proposed(proposed)) => {
+                if let Proposed::Done { index, .. } = &proposed {
+                    self.seen_here(*index, deadline).await.map_err(LeaderWriteError::Failed)?;
+                }
+                outcome(proposed, deadline)
+            }
+            Err(CallError::Refused(_) | CallError::Unimplemented) => Err(LeaderWriteError::Deposed),
+            Err(error) => Err(LeaderWriteError::OutcomeUnknown(error.to_string())),
+        }
+    }
+
+    /// Handles a proposal that a follower has planned on its own view.
+    pub(crate) async fn submit_if_current(&self, proposal: Proposal, only_at: OnlyAt, deadline: Deadline) -> IfCurrent {
+        let (bytes, limit) = (proposal.size(), self.inner.config.max_changeset_bytes);
+        if bytes > limit {
+            return IfCurrent::Proposed(Proposed::TooLarge { bytes, limit });
+        }
+        let term = match only_at {
+            OnlyAt::Term(term) => term,
+            OnlyAt::Revision(theirs) => match lease::within(deadline.remaining(), self.lead()).await {
+                Ok(Some((term, view))) if view.revision() == theirs || defects::on(Defect::OutdatedFollowerWrites) => term,
+                Ok(Some((term, view))) => {
+                    let revision = view.revision();
+                    return IfCurrent::Behind { term, revision };
+                }
+                Ok(None) | Err(_) => return IfCurrent::Proposed(Proposed::NotLeader { leader: None }),
+            },
+        };
+        let proposed = self.submit_here(proposal, deadline, Some(term)).await;
+        IfCurrent::Proposed(proposed.unwrap_or_else(|fatal| Proposed::Unknown { reason: self.died(&fatal) }))
+    }
+}
+
+async fn ask(peers: &Peers, leader: u64, only_at: OnlyAt, proposal: &Proposal, wait: Duration) -> Result<IfCurrent, CallError> {
+    let wait_ms = millis(wait);
+    let payload = wire::encode_with(&IfCurrentHead { wait_ms, only_at }, proposal.encoded());
+    let answer = peers.call(leader, ConnectionClass::Requests, Method::ProposeIfCurrent, payload, wait);
+    wire::decode(&answer.await?).map_err(CallError::InvalidResponse)
+}

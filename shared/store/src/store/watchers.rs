@@ -1,0 +1,56 @@
+//! Wakes a subscriber only for the changes that it cares about.
+//!
+//! A control plane has a dozen tasks that follow a few resources each. Waking them all costs more than applying a write.
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use ursa_model::Kind;
+use ursa_state::{Revision, View};
+
+use super::Store;
+
+/// Decides whether a view has news for a subscriber that has seen the given revision.
+type Filter = Box<dyn Fn(&View, Revision) -> bool + Send>;
+
+/// The subscribers that want only some changes.
+#[derive(Default)]
+pub(crate) struct Watchers(Mutex<Vec<(Filter, watch::Sender<View>)>>);
+
+impl Watchers {
+    /// Gives every subscriber the view, and wakes those for which it has news.
+    pub(crate) fn publish(&self, view: &View) {
+        self.0.lock().retain(|(has_news, sender)| {
+            sender.send_if_modified(|known| {
+                let before = std::mem::replace(known, view.clone());
+                before.history_id() != view.history_id() || has_news(view, before.revision())
+            });
+            !sender.is_closed()
+        });
+    }
+}
+
+impl Store {
+    /// Like [`Store::subscribe`], but the watch reports a change only if `has_news` says so for the new view and the revision before it.
+    /// The watch always holds the newest view. `has_news` runs for every write, so it must be quick and must not call the store.
+    pub fn subscribe_if(&self, has_news: impl Fn(&View, Revision) -> bool + Send + 'static) -> watch::Receiver<View> {
+        // Without a state machine, the ordinary watch is closed too.
+        let Some(watchers) = self.inner.watchers.upgrade() else {
+            return self.subscribe();
+        };
+        // Read the view under the lock, so that no later one is published unseen.
+        let mut all = watchers.0.lock();
+        let (sender, views) = watch::channel(self.view());
+        all.retain(|(_, sender)| !sender.is_closed());
+        all.push((Box::new(has_news), sender));
+        views
+    }
+
+    /// Like [`Store::subscribe_if`], for the changes of resources of these kinds.
+    pub fn subscribe_to(&self, kinds: &'static [Kind]) -> watch::Receiver<View> {
+        self.subscribe_if(move |view, seen| {
+            let Ok(later) = view.changes_since(seen) else { return true };
+            later
+                .flat_map(|revision| &revision.changes)
+                .any(|change| kinds.contains(&change.key.kind()))
+        })
+    }
+}

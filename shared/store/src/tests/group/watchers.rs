@@ -1,0 +1,22 @@
+//! Tests the watches that report only some changes.
+use ursa_model::Kind;
+
+use super::{Group, write};
+use crate::tests::value;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_wakes_only_for_its_kinds_and_always_has_the_newest_view() {
+    let mut group = Group::of_three().await;
+    let id = group.leader().await % 3 + 1;
+    let store = group.store(id).clone();
+    write(&store, "n", 1).await.unwrap();
+    let (meshes, mut secrets) = (store.subscribe_to(&[Kind::Mesh]), store.subscribe_to(&[Kind::Secret]));
+    let before = store.status().bytes;
+    write(&store, "other", 2).await.unwrap();
+    assert!(meshes.has_changed().unwrap() && !secrets.has_changed().unwrap());
+    assert_eq!(value(&secrets.borrow(), "other"), Some(2));
+    assert!(store.status().bytes > before, "the size counts a write before it is answered");
+    group.node(id).kill().await;
+    drop(store);
+    assert!(secrets.changed().await.is_err(), "the watch ends with the store");
+}
