@@ -25,7 +25,7 @@ static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C ta
 cluster_tests = built=$$($(CARGO) build --locked --test cluster --message-format json-render-diagnostics | \
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'); cp --remove-destination "$$built" $(TARGET)/debug/cluster-tests
 
-.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start bench-large images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-upgrade test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
+.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start bench-large soak images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-upgrade test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 # A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
 help:
@@ -114,13 +114,15 @@ check: lint-tools envoy ## first: format, lint and test the crates that have cha
 # Each part is a job in .github/workflows/nightly.yml, and must end within the six hours that GitHub gives a job.
 NIGHTLY_PARTS := faults seeds programs clusters
 .PHONY: $(addprefix nightly-,$(NIGHTLY_PARTS))
-nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzing, renewals, test-install, test-apps, conformance, demo-kubernetes | PART=faults, seeds, programs or clusters
+nightly: ## test: the long runs, six hours: chaos, together, soak, simulation, fuzzing, renewals, test-install, test-apps, conformance, demo-kubernetes | PART=faults, seeds, programs or clusters
 	@$(MAKE) --no-print-directory -j1 $(addprefix nightly-,$(or $(PART),$(NIGHTLY_PARTS)))
 
 nightly-faults:
 	@$(MAKE) --no-print-directory test-long
 	@$(MAKE) --no-print-directory chaos
 	@$(MAKE) --no-print-directory together DURATION=1h
+	@$(MAKE) --no-print-directory soak PROGRAMS=$(BIN) MINUTES=30
+	@$(MAKE) --no-print-directory bench-large PROGRAMS=$(BIN)
 
 nightly-seeds:
 	@$(MAKE) --no-print-directory simulate SEEDS=$(or $(SEEDS),3000)
@@ -176,62 +178,65 @@ chaos-check: prerequisites ## yours: test a running installation from outside wh
 	  $(if $(CA_FILE),--ca-file "$(CA_FILE)") $(if $(DURATION),--duration $(DURATION)) $(if $(MESH),--mesh $(MESH)) \
 	  $(if $(LONGEST_PAUSE),--longest-pause $(LONGEST_PAUSE)) $(if $(filter-out 0,$(YES)),--yes) --out $(TARGET)/chaos-check
 
+# A build of its own, as it is installed: the one for demo and tests is not optimised, and has checks in it. All benchmarks measure the same one.
+bench_programs = $(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
+  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
+
 # CLIENTS=1,64 SECONDS_EACH=3 ROUNDS=5 KILLS=100 RESOURCES=100000 PARTS=syncs,writes,reads,failover,restart
-# A build of its own, as it is installed: the one for demo and tests is not optimised, and has checks in it.
 bench-store: prerequisites ## bench: the store beside the bare disk and etcd, if installed: writes, reads, fail-over, memory, restart | KILLS=100
-	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-chaos-tests --bins
+	$(bench_programs)
 	@exec $(TARGET)/release/bench store --out $(TARGET)/bench $(if $(CLIENTS),--clients $(CLIENTS)) $(if $(SECONDS_EACH),--seconds $(SECONDS_EACH)) \
 	  $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(KILLS),--kills $(KILLS)) $(if $(RESOURCES),--resources $(RESOURCES)) $(if $(PARTS),--parts $(PARTS))
 
 # PROXIES=1000,10000 SERVICES=5000 BY_NAME=1 ZONES=100,1000 POLICIES=10000 WATCHERS=1000
 # One connection for each proxy, zone and client that watches. Whether there may be so many is looked at first, because the build takes minutes.
-bench-scale: prerequisites ## bench: control planes with thousands of simulated sidecars, zones and clients | PROXIES=n,n SERVICES=n,n BY_NAME=1 ZONES=n,n POLICIES=n WATCHERS=n
+bench-scale: prerequisites envoy ## bench: control planes with thousands of simulated sidecars, zones and clients, and three real proxies | PROXIES=n,n SERVICES=n,n BY_NAME=1 ZONES=n,n POLICIES=n WATCHERS=n
 	@need=$$(( $$(tr , '\n' <<< "$(or $(PROXIES),10000),$(or $(ZONES),1000),$(or $(WATCHERS),1000)" | sort -n | tail -1) + 300 )); may=$$(ulimit -Hn); \
 	  [ "$$may" = unlimited ] || [ "$$may" -ge "$$need" ] || { echo "make bench-scale needs $$need file descriptors, and at most $$may are allowed here:" \
 	  "raise nofile in /etc/security/limits.conf (of a container: --ulimit nofile=$$need), or take fewer: PROXIES=1000 ZONES=100"; exit 1; }
-	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin bench
+	$(bench_programs)
 	@ulimit -Sn hard; failed=0; \
-	  $(TARGET)/release/bench scale proxies --out $(TARGET)/bench $(if $(PROXIES),--proxies $(PROXIES)) \
+	  $(TARGET)/release/bench scale proxies --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(PROXIES),--proxies $(PROXIES)) \
 	    $(if $(filter-out 0,$(BY_NAME)),--by-name $(if $(SERVICES),,--services 20 --services 5000)) $(if $(SERVICES),--services $(SERVICES)) || failed=1; \
 	  $(TARGET)/release/bench scale zones --out $(TARGET)/bench $(if $(ZONES),--zones $(ZONES)) $(if $(POLICIES),--policies $(POLICIES)) || failed=1; \
 	  $(TARGET)/release/bench scale watchers --out $(TARGET)/bench $(if $(WATCHERS),--watchers $(WATCHERS)) || failed=1; \
 	  exit $$failed
 
 # ROUNDS=3 CHANGES=100 PROXIES=3 THREE_NODES=1
-bench-cost: prerequisites envoy ## bench: what two zones cost their control planes, beside Kuma | KUMA=/path/to/kuma-cp
-	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin bench
+bench-cost: prerequisites envoy ## bench: what two zones cost their control planes, beside Kuma or version 0.4 | KUMA=/path/to/kuma-cp OLD=folder
+	$(bench_programs)
 	@ulimit -Sn hard; exec $(TARGET)/release/bench scale cost --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(KUMA),--kuma "$(KUMA)") $(if $(ROUNDS),--rounds $(ROUNDS)) \
-	  $(if $(CHANGES),--changes $(CHANGES)) $(if $(PROXIES),--proxies $(PROXIES)) $(if $(filter-out 0,$(THREE_NODES)),--three-nodes)
+	  $(if $(OLD),--old "$(OLD)") $(if $(CHANGES),--changes $(CHANGES)) $(if $(PROXIES),--proxies $(PROXIES)) $(if $(filter-out 0,$(THREE_NODES)),--three-nodes)
 
 # SERVICES=20,1000 PROXIES=100,10000 COUNTED=600 SECONDS_EACH=60
 bench-traffic: prerequisites envoy ## bench: the cost of counting calls, for a real sidecar and for a zone with 10,000 simulated ones; 25 minutes
-	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
+	$(bench_programs)
 	@ulimit -Sn hard; exec $(TARGET)/release/bench scale traffic --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(SERVICES),--services $(SERVICES)) \
 	  $(if $(PROXIES),--proxies $(PROXIES)) $(if $(COUNTED),--counted $(COUNTED)) $(if $(SECONDS_EACH),--seconds $(SECONDS_EACH))
 
 bench-rollouts: prerequisites envoy ## bench: roll out 60 bad and 60 good policies to real Envoys in three zones; 11 minutes | BAD=n GOOD=n BAKE=seconds
-	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
-	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
+	$(bench_programs)
 	@exec $(TARGET)/release/bench scale rollouts --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(BAD),--bad $(BAD)) $(if $(GOOD),--good $(GOOD)) \
 	  $(if $(BAKE),--bake $(BAKE))
 
 bench-calls: prerequisites envoy ## bench: the cost of a call between zones, through three real Envoys | POLICY="a.yaml b.yaml" compares policies
-	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
-	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
+	$(bench_programs)
 	@exec $(TARGET)/release/bench scale calls --out $(TARGET)/bench --envoy "$(envoy_bin)" $(addprefix --policy ,$(POLICY))
 
 bench-clouds: prerequisites envoy ## bench: writes, fail-over and calls at round trips of 20, 80 and 280 ms, beside the bare link and through a relay; 14 minutes | ROUND_TRIPS=ms,ms
-	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
-	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
+	$(bench_programs)
 	@exec $(TARGET)/release/bench scale clouds --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ROUND_TRIPS),--round-trips $(ROUND_TRIPS))
 
 bench-large: prerequisites envoy ## bench: what 10,000 Pods cost real sidecars and a real ingress | OLD=folder compares with the programs of 0.4
-	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
-	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
-	@ulimit -Sn hard; exec $(TARGET)/release/bench scale large --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(OLD),--old "$(OLD)")
+	$(unless_given)$(bench_programs)
+	@ulimit -Sn hard; exec $(or $(PROGRAMS),$(TARGET)/release)/bench scale large --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(OLD),--old "$(OLD)")
+
+soak: prerequisites envoy ## bench: check that memory and disk level off under a month's changes, Pods and calls; an hour | MINUTES=n
+	$(unless_given)$(bench_programs)
+	@exec $(or $(PROGRAMS),$(TARGET)/release)/bench scale soak --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(MINUTES),--minutes $(MINUTES))
 
 bench-start: prerequisites envoy ## bench: memory, start and first calls of a real sidecar among 20, 1,000 and 5,000 services
-	$(CARGO) build --release --locked -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin zone-cp --bin dataplane --bin bench
+	$(bench_programs)
 	@exec $(TARGET)/release/bench scale start --out $(TARGET)/bench --envoy "$(envoy_bin)"
 
 # PROFILE=debug for tests: minutes less to build, larger and slower.

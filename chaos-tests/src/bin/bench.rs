@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
-use ursa_bench::scale::{self, calls, clouds, cost, large, proxies, rollouts, start, traffic, watchers, zones};
+use ursa_bench::scale::{self, calls, clouds, cost, large, proxies, rollouts, soak, start, traffic, watchers, zones};
 use ursa_bench::store::{Options, Part, member, run};
 
 /// Benchmarks the real programs on loopback, and compares them with the bare disk, etcd and Kuma.
@@ -59,6 +59,9 @@ enum Scale {
         /// Let every sidecar call ten services by name, and get them on demand. Otherwise each lists five
         #[arg(long)]
         by_name: bool,
+        /// An Envoy binary. With it, a real ingress and two real sidecars run among the simulated ones
+        #[arg(long, value_name = "FILE")]
+        envoy: Option<PathBuf>,
     },
     /// Measure a global control plane with many zones: initial sync, single changes and a restart
     Zones {
@@ -104,6 +107,15 @@ enum Scale {
         /// Compare the sidecars with those of version 0.4, whose programs are in this folder
         #[arg(long, value_name = "FOLDER")]
         old: Option<PathBuf>,
+    },
+    /// Check that memory and disk level off while two zones get a month's changes, Pods and call reports in an hour
+    Soak {
+        /// The Envoy binary
+        #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
+        envoy: PathBuf,
+        /// Duration in minutes. A shorter run has the same rates, and needs about 30 minutes to reach the limits that it sets
+        #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=1440))]
+        minutes: u64,
     },
     /// Measure the cost of a cross-zone call through three real Envoys
     Calls {
@@ -169,6 +181,9 @@ enum Scale {
         /// Kuma's control plane program; its servers listen on all addresses of the machine [default: only Ursa is measured]
         #[arg(long, value_name = "KUMA-CP")]
         kuma: Option<PathBuf>,
+        /// Also measure version 0.4, whose release build is in this folder
+        #[arg(long, value_name = "FOLDER")]
+        old: Option<PathBuf>,
         /// Number of times that each system is started and measured
         #[arg(long, value_name = "N", default_value_t = 3)]
         rounds: usize,
@@ -289,11 +304,13 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             services,
             rounds,
             by_name,
+            envoy,
         } => scale::Part::Proxies(proxies::Options {
             proxies: at_least_one(proxies),
             services,
             rounds: rounds.max(1),
             by_name,
+            envoy,
         }),
         Scale::Zones { zones, policies, rounds } => scale::Part::Zones(zones::Options {
             zones: at_least_one(zones),
@@ -318,6 +335,10 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             envoy,
         }),
         Scale::Large { envoy, old } => scale::Part::Large(large::Options { envoy, old }),
+        Scale::Soak { envoy, minutes } => scale::Part::Soak(soak::Options {
+            envoy,
+            duration: Duration::from_secs(60 * minutes),
+        }),
         Scale::Calls { envoy, policy, rounds } => scale::Part::Calls(calls::Options {
             envoy,
             policies: policy,
@@ -360,6 +381,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
         Scale::Growth => scale::Part::Growth,
         Scale::Cost {
             kuma,
+            old,
             rounds,
             changes,
             proxies,
@@ -367,6 +389,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             envoy,
         } => scale::Part::Cost(cost::Options {
             kuma,
+            old,
             rounds: rounds.max(1),
             changes: changes.max(1),
             proxies: proxies.max(1),

@@ -37,6 +37,9 @@ const SETTLE: Duration = Duration::from_secs(12);
 const DOWNLOAD: (u32, usize) = (100, 60_000_000);
 /// Rate limit of the link in Mbit/s, and size of a download in bytes, while small calls are timed. Two such downloads fill the link.
 const LOAD: (u32, usize) = (20, 15_000_000);
+/// Most bytes of a download behind which a small call may wait in the mesh, and again in a relay. Both share one HTTP/2 connection, and the
+/// buffers of the Envoys and their sockets hold up to 1 MiB of it.
+const BUFFERED_BYTES: f64 = 1.25 * 1024.0 * 1024.0;
 
 /// The settings of `bench scale clouds`.
 #[derive(Clone, Debug)]
@@ -162,6 +165,13 @@ async fn beside_downloads(caller: &Caller, times: &mut Times) -> anyhow::Result<
     downloads.iter().try_for_each(|outcome| succeeded(outcome).map(drop))
 }
 
+/// Returns the highest allowed ratio of a small call beside downloads to its `baseline`. The buffers add the same delay on every link, so
+/// the ratio is larger on a short one.
+fn slowest_small_call(baseline: Duration) -> f64 {
+    let buffered = BUFFERED_BYTES * 8.0 / (f64::from(LOAD.0) * 1e6);
+    ((1.0 + buffered / baseline.as_secs_f64()).max(2.0) * 10.0).ceil() / 10.0
+}
+
 async fn download(caller: &Caller) -> anyhow::Result<Duration> {
     succeeded(&caller.call(Call::default().download(Body::bytes(DOWNLOAD.1))).await)
 }
@@ -178,9 +188,10 @@ async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: 
             beside_downloads(caller, &mut beside[index]).await?;
         }
     }
+    let slowest = slowest_small_call(beside[0].quantile(0.5));
     for (name, [bare, mesh], quantile, limit) in [
         ("a download", &alone, 0.5, Some(1.1)),
-        ("a small call beside downloads, median", &beside, 0.5, Some(2.0)),
+        ("a small call beside downloads, median", &beside, 0.5, Some(slowest)),
         ("a small call beside downloads, p90", &beside, 0.9, None),
     ] {
         results.add(name, mesh.quantile(quantile), bare.quantile(quantile), limit);
@@ -215,7 +226,7 @@ async fn changes(clouds: &Clouds, round_trip: Duration, results: &mut Results<'_
         at_follower.record(write(&follower, number + SAMPLES).await?);
     }
     results.add("a write at the leader", at_leader.quantile(0.5), round_trip, None);
-    results.add("a write at a follower", at_follower.quantile(0.5), round_trip, None);
+    results.add("a write at a follower", at_follower.quantile(0.5), round_trip, Some(2.7));
     results.add("a change's way to a zone", to_zone.quantile(0.5), round_trip, None);
     Ok(())
 }

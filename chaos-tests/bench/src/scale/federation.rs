@@ -41,7 +41,16 @@ impl Federation {
     /// # Errors
     /// If the control plane does not start.
     pub async fn start(bin: &Path, data: &Path, ip: Ipv4Addr) -> anyhow::Result<Self> {
-        let settings = json!({"node": {"id": 1}, "kds": {"address": SocketAddr::from((ip, port::KDS))}});
+        Self::start_with(bin, data, ip, json!({})).await
+    }
+
+    /// Like [`Federation::start`], with `more` settings.
+    ///
+    /// # Errors
+    /// If the control plane does not start.
+    pub async fn start_with(bin: &Path, data: &Path, ip: Ipv4Addr, more: Value) -> anyhow::Result<Self> {
+        let mut settings = json!({"node": {"id": 1}, "kds": {"address": SocketAddr::from((ip, port::KDS))}});
+        merge(&mut settings, more);
         let global = ControlPlane::start(bin, "global-cp", &data.join("global"), ip, port::KDS, settings).await?;
         let zones = Zones {
             global: global.api().clone(),

@@ -8,6 +8,7 @@
 //! - [`growth`]: a quick check that a single change costs no more in a larger zone
 //! - [`start`]: the memory and start time of a real sidecar in a mesh with many services
 //! - [`large`]: what the Pods of a large zone cost real sidecars and a real ingress
+//! - [`soak`]: whether memory and disk level off under a month's changes
 //! - [`traffic`]: the cost of collecting call statistics, and how exact and up to date they are
 //! - [`calls`]: what a call from zone to zone costs, with real Envoys
 //! - [`clouds`]: the effect of network latency between nodes and zones
@@ -36,6 +37,7 @@ pub mod references;
 pub mod rollouts;
 pub mod sidecar;
 pub mod sidecars;
+pub mod soak;
 pub mod start;
 pub mod topology;
 pub mod traffic;
@@ -75,6 +77,8 @@ pub enum Part {
     Start(start::Options),
     /// The cost of many Pods for real proxies ([`large`]).
     Large(large::Options),
+    /// The growth of memory and disk in a long run ([`soak`]).
+    Soak(soak::Options),
     /// The cost of collecting call statistics ([`traffic`]).
     Traffic(traffic::Options),
     /// The cost of a cross-zone call ([`calls`]).
@@ -96,6 +100,7 @@ impl Part {
             Self::Cost(_) => "scale-cost",
             Self::Start(_) => "scale-start",
             Self::Large(_) => "scale-large",
+            Self::Soak(_) => "scale-soak",
             Self::Traffic(_) => "scale-traffic",
             Self::Calls(_) => "scale-calls",
             Self::Clouds(_) => "scale-clouds",
@@ -114,6 +119,7 @@ impl Part {
             Self::Cost(options) => 2 * options.proxies,
             Self::Start(_) | Self::Calls(_) | Self::Clouds(_) | Self::Rollouts(_) => 1,
             Self::Large(_) => large::CONNECTIONS,
+            Self::Soak(_) => soak::CONNECTIONS,
             Self::Traffic(options) => (2 * most(&options.proxies)).max(4 * most(&options.services)),
         }
     }
@@ -139,6 +145,7 @@ pub async fn run(part: &Part, places: &Paths) -> anyhow::Result<bool> {
         Part::Cost(options) => cost::run(options, &places.bin, &data, &mut report).await,
         Part::Start(options) => start::run(options, &places.bin, &data, &mut report).await,
         Part::Large(options) => Box::pin(large::run(options, &places.bin, &data, &mut report)).await,
+        Part::Soak(options) => Box::pin(soak::run(options, &places.bin, &data, &mut report)).await,
         Part::Calls(options) => Box::pin(calls::run(options, &places.bin, &data, &mut report)).await,
         Part::Clouds(options) => clouds::run(options, &places.bin, &data, &mut report).await,
         Part::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,

@@ -136,7 +136,8 @@ impl ControlPlane {
     /// If the control plane is not running.
     pub fn usage(&self) -> anyhow::Result<Usage> {
         let pids = self.fleet.pids();
-        let (_, pid) = pids.first().context("nothing was started")?;
+        let own = pids.iter().find(|(name, _)| name == self.program);
+        let (_, pid) = own.with_context(|| format!("{} does not run, see {}", self.program, self.log().display()))?;
         Usage::of(*pid).with_context(|| format!("{} ended, see {}", self.program, self.log().display()))
     }
 

@@ -1,7 +1,11 @@
 //! Measures a zone control plane with many sidecars: their join time, and the cost of idling, single changes, a mesh-wide policy and a restart.
+//!
+//! Most sidecars are simulated. Once they have joined, the [`real`] proxies start.
+mod real;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -12,6 +16,7 @@ use ursa_harness::mesh::topology::port;
 use ursa_harness::report::{Report, Row, milliseconds};
 use ursa_harness::times::Times;
 
+use self::real::Real;
 use super::process::{ControlPlane, MESH, put_timeout};
 use super::sidecars::{Effect, Sidecars, endpoint_joins, endpoint_leaves};
 use super::topology::{Size, ZONE};
@@ -46,6 +51,8 @@ pub struct Options {
     pub rounds: usize,
     /// If set, every proxy calls ten services by name and loads them on demand. Otherwise, each proxy lists five outbounds.
     pub by_name: bool,
+    /// The Envoy binary of the real proxies. With `None`, all proxies are simulated.
+    pub envoy: Option<PathBuf>,
 }
 
 /// Starts a zone control plane with a mesh and a mesh-wide policy.
@@ -100,7 +107,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
             report,
         )
         .await?
-        .all(options.rounds)
+        .all(options, bin)
         .await?;
         let (services, base) = first.entry(size.proxies).or_insert_with(|| (size.services, figures.clone()));
         for what in ["joined", "a policy for all"].into_iter().filter(|_| *services != size.services) {
@@ -143,13 +150,31 @@ impl<'a> Run<'a> {
         })
     }
 
-    async fn all(mut self, rounds: usize) -> anyhow::Result<Value> {
-        if self.join().await? {
-            self.changes(rounds).await?;
-            self.waits().await?;
-            self.restart().await?;
+    async fn all(mut self, options: &Options, bin: &Path) -> anyhow::Result<Value> {
+        if !self.join().await? {
+            return Ok(self.figures.into());
+        }
+        let real = match &options.envoy {
+            Some(envoy) => Some(Box::pin(self.start_real(bin, envoy)).await?),
+            None => None,
+        };
+        self.changes(options.rounds).await?;
+        self.waits(self.size.proxies + real.as_ref().map_or(0, |_| real::COUNT)).await?;
+        self.restart().await?;
+        if let Some(real) = real {
+            self.figures.insert("real_mib".into(), real.finish(&self.zone_cp, self.report)?);
         }
         Ok(self.figures.into())
+    }
+
+    async fn start_real(&mut self, bin: &Path, envoy: &Path) -> anyhow::Result<Real> {
+        self.report
+            .step(&format!("{}: a real ingress and two real sidecars join", self.title));
+        let began = Instant::now();
+        let real = Real::start(&self.zone_cp, self.size, bin, envoy).await?;
+        self.report.did("they are ready, and calls pass", began.elapsed());
+        self.sidecars.settle(&self.zone_cp, CHANGE).await?;
+        Ok(real)
     }
 
     /// Connects all sidecars at once. Returns whether all got their configuration.
@@ -250,7 +275,7 @@ impl<'a> Run<'a> {
     }
 
     /// Measures what it costs to wait until all proxies run a policy, beside the same change without a wait.
-    async fn waits(&mut self) -> anyhow::Result<()> {
+    async fn waits(&mut self, proxies: usize) -> anyhow::Result<()> {
         self.report.step(&format!("{}: waiting for the proxies", self.title));
         let api = self.zone_cp.api();
         let revision = async || api.get_json("/_in-effect").await?["revision"].as_u64().context("no revision");
@@ -274,7 +299,7 @@ impl<'a> Run<'a> {
         self.figures.insert("waited_cpu_ratio".into(), ratio.into());
         self.report
             .fact("CPU of a policy for all, with a wait against without", format!("{ratio:.2}"));
-        let all = u64::try_from(self.size.proxies)?;
+        let all = u64::try_from(proxies)?;
         let is_run = running.iter().all(|count| *count == all);
         self.report.check(
             "every proxy is reported to run each policy",

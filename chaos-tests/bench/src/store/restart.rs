@@ -12,6 +12,8 @@ use super::load::{VALUE, connect, fill, ratio};
 
 /// Time limit for a member to shut down.
 pub(super) const GRACE: Duration = Duration::from_secs(30);
+/// Highest allowed ratio of Ursa's memory to etcd's.
+const MAX_MEMORY: f64 = 1.2;
 
 /// Measures the memory and restart times of each cluster.
 ///
@@ -20,13 +22,14 @@ pub(super) const GRACE: Duration = Duration::from_secs(30);
 pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Report) -> anyhow::Result<()> {
     let count = options.resources;
     report.step(&format!("Memory and restart with {count} resources of {VALUE} bytes"));
-    let mut told = Vec::new();
+    let (mut told, mut memory) = (Vec::new(), Vec::new());
     for cluster in clusters {
         let name = cluster.system.name();
         let filled = fill(&[cluster.endpoint(&cluster.leader().await?)?], count).await?;
         let used = cluster.usage()?;
         let stored = count as f64 * VALUE as f64;
         let most = used.iter().map(|u| u.resident).max().unwrap_or_default();
+        memory.push(most as f64);
         let peak = used.iter().map(|u| u.peak).max().unwrap_or_default();
         report.fact(
             &format!("{name}: stored by 64 clients in"),
@@ -94,6 +97,10 @@ pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Repor
             "system": name, "resources": count, "fill_ms": filled.as_secs_f64() * 1e3, "resident": most, "peak": peak, "resident_after": after,
             "orderly_ms": ms(&orderly), "killed_ms": ms(&killed), "all_killed_ms": all.as_secs_f64() * 1e3,
         }));
+    }
+    if let [ours, theirs] = memory[..] {
+        let (name, found) = (format!("Ursa takes at most {MAX_MEMORY} of etcd's memory"), ratio(ours, theirs));
+        report.check(&name, found <= MAX_MEMORY, format!("{found:.2}"));
     }
     report.about("restart", told);
     Ok(())

@@ -33,7 +33,7 @@ pub(crate) struct CallPath {
     /// The zone of the ingress and of the callee, which is an instance of service 0.
     pub(crate) west: ControlPlane,
     envoys: [i32; 3],
-    _global: Federation,
+    pub(crate) federation: Federation,
     _application: JoinSet<std::io::Result<()>>,
 }
 
@@ -41,7 +41,18 @@ impl CallPath {
     /// Starts the control planes and the proxies, and returns once a test call through the proxies succeeds. The global control plane gets
     /// `ip`, and the zones get the next two addresses.
     pub(crate) async fn start(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, policy: Option<&Value>) -> anyhow::Result<Self> {
-        let mut federation = Federation::start(bin, data, ip).await?;
+        let federation = Federation::start(bin, data, ip).await?;
+        Box::pin(Self::join(federation, &json!({}), bin, envoy, policy)).await
+    }
+
+    /// Like [`CallPath::start`], for a global control plane that already runs. The zones get `settings`.
+    pub(crate) async fn join(
+        mut federation: Federation,
+        settings: &Value,
+        bin: &Path,
+        envoy: &Path,
+        policy: Option<&Value>,
+    ) -> anyhow::Result<Self> {
         federation.global.make_mesh().await?;
         let allow = json!([{"spiffeID": {"type": "Prefix", "value": format!("spiffe://{MESH}.east.mesh.local/")}}]);
         let permission =
@@ -49,8 +60,8 @@ impl CallPath {
         for policy in [&permission].into_iter().chain(policy) {
             put(federation.global.api(), &path_of(policy)?, policy).await?;
         }
-        let east = federation.zone("east", json!({})).await?;
-        let west = federation.zone("west", json!({})).await?;
+        let east = federation.zone("east", settings.clone()).await?;
+        let west = federation.zone("west", settings.clone()).await?;
         east.wait_for_mesh().await?;
         west.wait_for_mesh().await?;
 
@@ -80,7 +91,7 @@ impl CallPath {
             envoys: [pids(&east, caller)?.1, pids(&west, ingress)?.1, pids(&west, callee)?.1],
             east,
             west,
-            _global: federation,
+            federation,
             _application: application,
         })
     }

@@ -12,7 +12,7 @@ use ursa_harness::times::Times;
 use ursa_test_kit::links::Link;
 use ursa_test_kit::workloads::{Call, Caller, Protocol};
 
-use super::{DOWNLOAD, DOWNLOADS, LOAD, Results, SMALL_CALLS, beside_downloads, download, succeeded, warm_call};
+use super::{DOWNLOAD, DOWNLOADS, LOAD, Results, SMALL_CALLS, beside_downloads, download, slowest_small_call, succeeded, warm_call};
 
 /// The time within which calls must work again after a fault.
 const MAX_RECOVERY: Duration = Duration::from_secs(10);
@@ -53,7 +53,8 @@ pub(super) async fn measure(clouds: &mut Clouds, direct: &[Direct], report: &mut
         }
         results.add("hidden: a download", alone.quantile(0.5), direct.download, Some(1.1));
         let name = "hidden: a small call beside downloads, median";
-        results.add(name, beside.quantile(0.5), direct.beside_downloads, Some(2.0));
+        let slowest = slowest_small_call(direct.beside_downloads);
+        results.add(name, beside.quantile(0.5), direct.beside_downloads, Some(slowest));
 
         set_link(clouds, link);
         let began = Instant::now();

@@ -1,4 +1,4 @@
-//! Collects the measurements of each round, and reports the medians of Ursa and Kuma side by side.
+//! Collects the measurements of each round, and reports the medians of Ursa and its peers side by side.
 use serde_json::json;
 use ursa_harness::report::Report;
 
@@ -24,17 +24,30 @@ fn sorted(rounds: &[Figures], name: &str) -> Vec<f64> {
     values
 }
 
+fn median(values: &[f64]) -> Option<f64> {
+    values.get(values.len() / 2).copied()
+}
+
+/// Returns the ratio of two systems' medians of a figure, or `None` if one of them was not measured.
+pub(super) fn ratio(ours: &[Figures], theirs: &[Figures], name: &str) -> Option<f64> {
+    Some(median(&sorted(ours, name))? / median(&sorted(theirs, name))?)
+}
+
 /// Reports the median, minimum and maximum of each figure.
-pub(super) fn report_results(ours: &[Figures], peers: &[Figures], report: &mut Report) {
-    let median = |values: &[f64]| values.get(values.len() / 2).copied();
+pub(super) fn report_results(ours: &[Figures], peers: [(&str, &[Figures]); 2], report: &mut Report) {
     let shown = |values: &[f64]| Some(format!("{:.2} ({:.2} to {:.2})", median(values)?, values.first()?, values.last()?));
     for (name, unit, _) in ours.iter().take(1).flat_map(|round| &round.0) {
-        let (own, other) = (sorted(ours, name), sorted(peers, name));
+        let own = sorted(ours, name);
         let mut text = format!("{} {unit}", shown(&own).unwrap_or_default());
-        if let (Some(shown), Some(own), Some(other)) = (shown(&other), median(&own), median(&other)) {
-            text += &format!(", Kuma {shown}: ratio {:.2}", own / other);
+        let mut about = json!({"ursa": median(&own), "unit": unit});
+        for (peer, theirs) in peers {
+            let other = sorted(theirs, name);
+            if let (Some(shown), Some(ratio)) = (shown(&other), ratio(ours, theirs, name)) {
+                text += &format!(", {peer} {shown}: ratio {ratio:.2}");
+            }
+            about[peer.to_lowercase()] = json!(median(&other));
         }
-        report.about(name, json!({"ursa": median(&own), "kuma": median(&other), "unit": unit}));
+        report.about(name, about);
         report.fact(name, text);
     }
 }

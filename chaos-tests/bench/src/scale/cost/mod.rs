@@ -27,7 +27,7 @@ use self::figures::Figures;
 use super::process::{IDENTITY, MESH, identity, token};
 use super::sidecar::{Shared, Sidecar};
 use super::topology::{dataplane, service_name};
-use crate::store::usage::{Usage, proportional};
+use crate::store::usage::{Usage, own_memory, proportional};
 
 /// The zones.
 const ZONES: [&str; 2] = ["east", "west"];
@@ -35,18 +35,29 @@ const ZONES: [&str; 2] = ["east", "west"];
 const START: Duration = Duration::from_secs(300);
 /// Time limit for a change to reach all proxies.
 const CHANGE: Duration = Duration::from_secs(60);
-/// Pause before the idle measurement, so that start-up work has finished.
+/// Least pause after joins or changes, so that the work that follows them has finished.
 const SETTLE: Duration = Duration::from_secs(15);
+/// Number of proxies of which a zone sends the counters to the global control plane in a second, unless that takes over a minute.
+const COUNTERS_PER_SECOND: u64 = 25;
 /// Duration of the idle measurement.
 const IDLE: Duration = Duration::from_secs(15);
 /// Poll interval while waiting for a change. Each sidecar records its own arrival time.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The name of the judged memory figure. How much of its program a process has mapped depends on the kernel's cache, and varies threefold.
+const GLOBAL_MEMORY: &str = "memory of the global control plane, without its program file";
+const CHANGE_CPU: &str = "processor time for a change";
+/// The highest allowed ratios to version 0.4. The aim for both is 0.5; `docs/reference/benchmarks.md` says what remains.
+const AGAINST_OLD: [(&str, f64); 2] = [(GLOBAL_MEMORY, 0.8), (CHANGE_CPU, 0.85)];
+/// Number of sidecars from which [`AGAINST_OLD`] applies. With fewer, the programs' own size counts most.
+const JUDGED_FROM: usize = 1000;
 
 /// Options of the comparison benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Kuma's control plane program. With `None`, only Ursa is measured.
     pub kuma: Option<PathBuf>,
+    /// The folder with the programs of version 0.4, which are measured too.
+    pub old: Option<PathBuf>,
     /// How often each system is started and measured.
     pub rounds: usize,
     /// Number of policy changes in each round.
@@ -75,6 +86,7 @@ struct Zone {
 struct Planes {
     global: Api,
     zones: Vec<Zone>,
+    /// The processes, with those of the global control plane first.
     fleets: Vec<Fleet>,
 }
 
@@ -83,13 +95,20 @@ struct Planes {
 /// # Errors
 /// If a program is missing or exits, or a change does not arrive.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
-    let (mut own, mut peers) = (Vec::new(), Vec::new());
+    let (mut own, mut peers, mut old) = (Vec::new(), Vec::new(), Vec::new());
     for round in 1..=options.rounds {
         report.step(&format!("Round {round}: Ursa"));
         let (dir, mut figures) = (data.join(format!("ursa-{round}")), Figures::default());
         let planes = ours::start(bin, &dir, options.replicated).await?;
         measure(planes, options, ("Ursa", &dir), &mut figures, report).await?;
         own.push(figures);
+        if let Some(bin) = &options.old {
+            report.step(&format!("Round {round}: version 0.4"));
+            let (dir, mut figures) = (data.join(format!("old-{round}")), Figures::default());
+            let planes = ours::start(bin, &dir, options.replicated).await?;
+            measure(planes, options, ("0.4", &dir), &mut figures, report).await?;
+            old.push(figures);
+        }
         if let Some(program) = &options.kuma {
             report.step(&format!("Round {round}: Kuma"));
             let (dir, mut figures) = (data.join(format!("kuma-{round}")), Figures::default());
@@ -102,7 +121,12 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         }
     }
     report.step("Medians of the rounds");
-    figures::report_results(&own, &peers, report);
+    figures::report_results(&own, [("Kuma", &peers), ("0.4", &old)], report);
+    for (name, limit) in AGAINST_OLD.into_iter().filter(|_| options.proxies * ZONES.len() >= JUDGED_FROM) {
+        if let Some(ratio) = figures::ratio(&own, &old, name) {
+            report.check(&format!("{name}: at most {limit} of 0.4"), ratio <= limit, format!("{ratio:.2}"));
+        }
+    }
     Ok(())
 }
 
@@ -113,6 +137,7 @@ async fn measure(
     figures: &mut Figures,
     report: &mut Report,
 ) -> anyhow::Result<()> {
+    let settle = SETTLE + Duration::from_secs((options.proxies as u64 / COUNTERS_PER_SECOND).min(60));
     planes.make_mesh().await?;
     let mut running = JoinSet::new();
     let sidecars = planes.sidecars(options.proxies).await?;
@@ -139,7 +164,7 @@ async fn measure(
     figures.add("all join: until the last has its configuration", "s", began.elapsed().as_secs_f64());
     figures.add("all join: processor time", "s", planes.cpu()? - before);
 
-    pause_until(Instant::now() + SETTLE).await;
+    pause_until(Instant::now() + settle).await;
     let problems = || Vec::from_iter(sidecars.iter().flat_map(|sidecar| sidecar.take_problems()));
     report.note(&format!("streams that ended while all joined: {:?}", problems()));
     let before = planes.cpu()?;
@@ -153,11 +178,16 @@ async fn measure(
     for change in 0..options.changes {
         times.record(planes.change(&sidecars, change).await?);
     }
+    // Count the work that follows a change later too, such as the proxies' counters on their way to the global control plane.
+    pause_until(Instant::now() + settle).await;
     let (took, used) = (began.elapsed().as_secs_f64(), planes.cpu()? - before);
     let each = |seconds: f64| seconds * 1e3 / options.changes as f64;
-    figures.add("processor time for a change", "ms", each((used - idle * took).max(0.0)));
+    figures.add(CHANGE_CPU, "ms", each((used - idle * took).max(0.0)));
     figures.add("the same, with what is used when idle", "ms", each(used));
     figures.add_memory("memory after the changes", planes.memory(report)?);
+    let (_, global) = planes.processes().next().context("no control plane runs")?;
+    figures.add_memory("memory of the global control plane", proportional(global)?);
+    figures.add_memory(GLOBAL_MEMORY, own_memory(global)?);
     figures.add(
         "from the write to the last proxy, p50",
         "ms",

@@ -21,6 +21,8 @@ use crate::store::usage::{Usage, own_memory};
 
 /// Number of Pods in the large service, beside its real instance.
 const INSTANCES: usize = 1000;
+/// Number of Pods that the large service has at first.
+const FEW: usize = 50;
 /// Number of sidecars that call the large service. Together they have fewer connections than it has instances.
 const CALLERS: u16 = 4;
 /// Time limit for every instance to get a call.
@@ -60,10 +62,20 @@ pub(super) async fn measure_spread(mesh: &Mesh<'_>, report: &mut Report) -> anyh
         pods.spawn(pass_on(listener, (west.ip, port::INBOUND).into(), was_called.clone()));
         called.push(was_called);
     }
-    store_pods(west, 0..INSTANCES, |_| 0).await?;
+    store_pods(west, 0..FEW, |_| 0).await?;
     let callers = try_join_all((1..=CALLERS).map(|number| mesh.caller(number, "west", 0))).await?;
-    try_join_all(callers.iter().map(|caller| has_hosts(&caller.admin, 100))).await?;
-    let (began, mut most) = (Instant::now(), 0);
+    try_join_all(callers.iter().map(|caller| has_hosts(&caller.admin, FEW))).await?;
+    let (first, others) = callers.split_first().context("no caller")?;
+    // The service passes 100 instances under calls. That replaces the cluster of each caller.
+    let growing = async {
+        store_pods(west, FEW..INSTANCES, |_| 0).await?;
+        try_join_all(callers.iter().map(|caller| has_hosts(&caller.admin, 100))).await
+    };
+    tokio::select! {
+        grown = growing => drop(grown?),
+        failed = try_join_all(others.iter().map(|caller| call(&caller.outbound, usize::MAX))) => drop(failed?),
+    }
+    let (began, mut most, unused) = (Instant::now(), 0, first.admin.heap().await?);
     let reached = || called.iter().filter(|was_called| was_called.load(Ordering::Relaxed)).count();
     while reached() < INSTANCES && began.elapsed() < SPREAD {
         try_join_all(callers.iter().map(|caller| call(&caller.outbound, 200))).await?;
@@ -72,6 +84,8 @@ pub(super) async fn measure_spread(mesh: &Mesh<'_>, report: &mut Report) -> anyh
             most = most.max(caller.admin.stats().await?.sum(is_open));
         }
     }
+    let each = first.admin.heap().await?.saturating_sub(unused) as f64 / KIB / most.max(1) as f64;
+    report.fact("a caller's heap for each connection", format!("{each:.0} KiB"));
     let detail = format!("{} after {} s", reached(), began.elapsed().as_secs());
     report.check("every instance gets calls, and none fails", reached() == INSTANCES, detail);
     report.check(
