@@ -290,7 +290,7 @@ async fn a_conditional_write_that_loses_a_race_changes_nothing_and_gets_the_new_
 async fn roles_count_as_the_newest_view_has_them() {
     let (server, jane) = super::roles::with_rules(json!([{"types": ["MeshTrafficPermission"], "access": ["CREATE", "UPDATE"]}])).await;
     let (with_role, body) = (server.memory.now(), a_permission("default", "p"));
-    let binding = server.get("/access-role-bindings/shop").await.is(200).json();
+    let binding = server.admin_get("/access-role-bindings/shop").await.is(200).json();
     server.delete("/access-role-bindings/shop").await.is(200);
     let without_role = server.memory.now();
     let (late, _) = led(&server, Some(with_role), Outcome::Behind);
