@@ -114,7 +114,8 @@ impl<'a> Churn<'a> {
     async fn pod(&self, number: usize) -> anyhow::Result<(String, Arc<Sidecar>, JoinSet<()>)> {
         let (service, called) = (service_of(number), [service_of(number + 1), service_of(number + 2)]);
         let name = format!("pod-{number:07}");
-        let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "24h"});
+        // A day of the month lasts two minutes. The zone keeps a record of each token until it expires.
+        let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "2m"});
         let token = token(self.zone_cp.api(), "dataplane", &claims).await?;
         let own = dataplane(ZONE, &name, number % (MOST / 2), service, Some(&called));
         let sidecar = Arc::new(Sidecar::new(self.shared.clone(), name.clone(), token, own.to_string()));
