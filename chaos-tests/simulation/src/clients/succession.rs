@@ -46,9 +46,9 @@ impl Client {
             match caller {
                 Caller::First => {
                     let name = self.any_key();
-                    let leader_view = self.leader_view(&running, &name).await;
+                    let own_view = self.own_view(&running, &name).await;
                     self.recorder.called_first();
-                    self.write(running.clone(), &name, false, leader_view).await;
+                    self.write(running.clone(), &name, false, own_view).await;
                     leads.wait_for(|leader| *leader != me).await.ok()?;
                 }
                 Caller::Returning => {
@@ -59,7 +59,8 @@ impl Client {
                     }
                     pause(ms(self.rng.random_range(BEHIND))).await;
                     let name = self.any_key();
-                    let Some(leader_view) = self.leader_view(&running, &name).await else {
+                    let own_view = self.own_view(&running, &name).await;
+                    let Some(own_view) = own_view.filter(|own| matches!(own.basis, ursa_state::Basis::Leader { .. })) else {
                         continue;
                     };
                     let again = async {
@@ -72,7 +73,7 @@ impl Client {
                         () = pause(ms(KEPT)) => continue,
                     }
                     self.recorder.came_back();
-                    self.write(running.clone(), &name, false, Some(leader_view)).await;
+                    self.write(running.clone(), &name, false, Some(own_view)).await;
                 }
             }
         }
