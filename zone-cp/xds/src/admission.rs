@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum length of all lists in the versions of one proxy, in bytes. Envoy sends them back in one request, which may have 4 MiB.
+/// Maximum length of all lists in the versions of one proxy, in bytes. Envoy sends them back in one request, whose size is limited.
 const MAX_TEXT: usize = 1024 * 1024;
 
 /// Matches callers by SPIFFE ID, and by SNI if that is set.

@@ -38,10 +38,14 @@ mod closing;
 mod pending;
 mod state;
 
-/// Maximum number of subscribed names per type. It limits the memory that a broken client can use.
-const MAX_NAMES: usize = 20_000;
+/// Maximum number of subscribed names per type. An ingress has the most: four filters for each HTTP port of its zone.
+const MAX_NAMES: usize = 100_000;
 /// Maximum length of a resource name, in bytes.
 const MAX_NAME: usize = 2_048;
+/// A client with more than this many names of a type may add only names of [`MAX_NAME_OF_MANY`] bytes. That limits the memory that a
+/// broken client can use.
+const MANY_NAMES: usize = 20_000;
+const MAX_NAME_OF_MANY: usize = 512;
 /// Maximum stored length of a NACK's reason, in characters.
 const MAX_MESSAGE: usize = 2_048;
 /// Text that Envoy's NACK contains if a listener's socket is in use, as in `cannot bind '127.0.0.1:80': Address already in use`. Only such
@@ -223,12 +227,7 @@ impl Machine {
                 Ok(())
             };
         };
-        let too_long = |names: &[String]| names.iter().any(|n| n.len() > MAX_NAME);
-        if too_long(&request.resource_names_subscribe) || request.initial_resource_versions.keys().any(|n| n.len() > MAX_NAME) {
-            return Err(tonic::Status::invalid_argument(format!(
-                "a resource name is longer than {MAX_NAME} bytes"
-            )));
-        }
+        check_limits(kind, self.types[&kind].names.len_at_most(), &request)?;
         if kind == XdsType::Filter && !self.types[&kind].subscribed {
             self.closing.has(request.initial_resource_versions.iter());
             if let Some(newest) = &self.newest {
@@ -237,11 +236,6 @@ impl Machine {
             self.serve();
         }
         let state = self.types.entry(kind).or_default();
-        if state.names.len() + request.resource_names_subscribe.len() > MAX_NAMES || request.initial_resource_versions.len() > MAX_NAMES {
-            return Err(tonic::Status::resource_exhausted(format!(
-                "more than {MAX_NAMES} resources of one type"
-            )));
-        }
         let names_nothing = request.resource_names_subscribe.is_empty() && request.resource_names_unsubscribe.is_empty();
         state.has_all &= state.subscribed && names_nothing && request.error_detail.is_none() && state.refused.is_empty();
         if !state.subscribed {
@@ -499,6 +493,23 @@ impl Machine {
         });
         actions.push(Action::Send { kind, response, unchanged });
     }
+}
+
+/// Checks the number and the length of a request's names. The client has at most `subscribed` names of this type already.
+fn check_limits(kind: XdsType, subscribed: usize, request: &DeltaDiscoveryRequest) -> Result<(), tonic::Status> {
+    let (added, known) = (&request.resource_names_subscribe, &request.initial_resource_versions);
+    let count = known.len().max(subscribed + added.len());
+    if count > MAX_NAMES {
+        let message = format!("it needs more than {MAX_NAMES} {}: it has too many services", kind.plural());
+        return Err(tonic::Status::resource_exhausted(message));
+    }
+    let longest = if count > MANY_NAMES { MAX_NAME_OF_MANY } else { MAX_NAME };
+    if added.iter().chain(known.keys()).any(|name| name.len() > longest) {
+        return Err(tonic::Status::invalid_argument(format!(
+            "a resource name is longer than {longest} bytes"
+        )));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -81,6 +81,11 @@ impl<V: SharedValue> Relative<V> {
         self.common.len() + more - fewer
     }
 
+    /// Returns an upper bound of [`Self::len`], in constant time. It is exact if the map has no base.
+    pub(super) fn len_at_most(&self) -> usize {
+        self.common.len() + self.own.len()
+    }
+
     pub(super) fn insert(&mut self, name: Name, value: V) {
         if self.common.get(&name).map(V::of).as_ref() == Some(&value) {
             self.own.remove(&name);

@@ -18,8 +18,10 @@ use tonic::{
 };
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 
-/// Maximum size of a request, in bytes. It must fit Envoy's node metadata and the names of all resources that Envoy subscribes to.
-const MAX_REQUEST: usize = 4 * 1024 * 1024;
+/// Maximum size of a stream's first request, in bytes. It is read before authentication, and has Envoy's node metadata and its clusters.
+const MAX_FIRST_REQUEST: usize = 4 * 1024 * 1024;
+/// Maximum size of a later request, in bytes. An Envoy that reconnects names each resource of a type twice in one request.
+const MAX_REQUEST: usize = 24 * 1024 * 1024;
 
 /// Length of the gRPC prefix before each message, in bytes.
 const PREFIX: usize = 5;
@@ -70,6 +72,8 @@ pub struct Requests {
     body: Body,
     /// Bytes that were received and not parsed yet.
     received: BytesMut,
+    /// Maximum size of the next request.
+    limit: usize,
 }
 
 impl Requests {
@@ -102,13 +106,15 @@ impl Requests {
             return Err(Status::unimplemented("compressed requests are not read here"));
         }
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
-        if length > MAX_REQUEST {
+        if length > self.limit {
             return Err(Status::out_of_range(format!(
-                "a request of {length} bytes: at most {MAX_REQUEST} are read"
+                "a request of {length} bytes: at most {} are read",
+                self.limit
             )));
         }
         let Some(message) = rest.get(..length) else { return Ok(None) };
         let request = DeltaDiscoveryRequest::decode(message).map_err(|e| Status::internal(e.to_string()))?;
+        self.limit = MAX_REQUEST;
         self.received.advance(PREFIX + length);
         if self.received.is_empty() {
             self.received = BytesMut::new();
@@ -153,6 +159,7 @@ impl<T: DeltaAds> Service<http::Request<Body>> for Server<T> {
         let requests = request.map(|body| Requests {
             body,
             received: BytesMut::new(),
+            limit: MAX_FIRST_REQUEST,
         });
         future::ready(Ok(match self.0.serve(Request::from_http(requests)) {
             Ok(responses) => {

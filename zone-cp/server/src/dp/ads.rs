@@ -172,6 +172,11 @@ impl AdsServer {
             },
             Err(status) => Err(status),
         };
+        if let Err(status) = &result
+            && status.code() == Code::ResourceExhausted
+        {
+            self.refused(&proxy.to_string(), address, status);
+        }
         tokens.uses.closed(&proxy, registration.stream());
         self.metrics.connected(-1);
         drop(registration);
@@ -301,6 +306,8 @@ impl AdsServer {
             .check(&proxy, &new.peer)
             .map_err(|e| Status::already_exists(e.to_string()))?;
         let before = stored.map(Phase::of);
+        // An Envoy that reconnects during its start has clusters, but may have no listener yet.
+        new.warm &= before != Some(Phase::Starting);
         if new.given.is_some() {
             let has_served = new.warm || new.peer.is_successor();
             let phase = match before {

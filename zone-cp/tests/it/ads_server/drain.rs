@@ -61,6 +61,25 @@ async fn a_dataplane_is_ready_when_its_envoy_listens_and_not_any_more_when_it_dr
 }
 
 #[tokio::test]
+async fn an_envoy_that_reconnects_during_its_start_gets_no_calls_before_it_listens() {
+    let zone = TestZone::start().await;
+    let token = |name: &str| zone.token_for(name, "backend");
+    let first = |name: &str| with_instance(first_request(&format!("default.{name}"), Some(&backend(name))), name);
+    let (_requests, mut responses) = zone.stream(Some(&token("dp-1")), first("dp-1")).await;
+    responses.message().await.unwrap().unwrap();
+    let mut again = first("dp-1");
+    again.initial_resource_versions.insert("self_inbound_dp_http".into(), "1".into());
+    let (requests, mut responses) = zone.stream(Some(&token("dp-1")), again).await;
+    // Once a later proxy is ready, the zone has judged the new stream too.
+    let (later, mut to_later) = zone.stream(Some(&token("dp-2")), first("dp-2")).await;
+    take_all(&later, &mut to_later).await;
+    zone.wait("the later proxy", |v| is_ready(v, "dp-2")).await;
+    assert!(!is_ready(&zone.store.view(), "dp-1"), "it has only clusters");
+    take_all(&requests, &mut responses).await;
+    zone.wait("a ready Dataplane", |v| is_ready(v, "dp-1")).await;
+}
+
+#[tokio::test]
 async fn a_drain_is_answered_when_it_is_applied_and_the_next_run_starts_anew() {
     let zone = TestZone::start().await;
     let token = zone.token_for("dp-1", "backend");

@@ -85,3 +85,18 @@ async fn what_is_no_request_is_refused() {
         assert_eq!(refused.code(), code, "{bytes:?}: {refused}");
     }
 }
+
+#[tokio::test]
+async fn only_a_request_after_the_first_may_be_large() {
+    let large = DeltaDiscoveryRequest {
+        resource_names_subscribe: vec!["a".repeat(200); 100_000],
+        ..DeltaDiscoveryRequest::default()
+    };
+    let [small, large] = [asking_for(1), large].map(|request| Bytes::from(on_the_wire(&request)));
+    let refused = requests(vec![large.clone()]).await.message().await.unwrap_err();
+    assert_eq!(refused.code(), Code::OutOfRange);
+    let mut both = requests(vec![small, large]).await;
+    for names in [1, 100_000] {
+        assert_eq!(both.message().await.unwrap().unwrap().resource_names_subscribe.len(), names);
+    }
+}

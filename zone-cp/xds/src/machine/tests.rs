@@ -157,3 +157,23 @@ fn a_client_runs_a_snapshot_only_when_its_listeners_can_be_active() {
     response(&mut machine, answer(XdsType::Endpoint, &endpoints));
     assert!(!machine.awaits_only_endpoints(), "the listeners are still due");
 }
+
+#[test]
+fn an_ingress_of_25_000_http_ports_gets_its_filters_and_a_larger_one_is_refused() {
+    let refusal = |machine: &mut Machine, event| match machine.handle(event).pop()? {
+        Action::Close(status) => Some(status.code()),
+        Action::Send { .. } | Action::Report(_) => None,
+    };
+    let one_more = |length| {
+        Event::Request(DeltaDiscoveryRequest {
+            type_url: XdsType::Filter.type_url().into(),
+            resource_names_subscribe: vec!["a".repeat(length)],
+            ..DeltaDiscoveryRequest::default()
+        })
+    };
+    let machine = &mut Machine::new();
+    assert_eq!(refusal(machine, ask(XdsType::Filter, 4 * 25_000 - 1)), None);
+    assert_eq!(refusal(machine, one_more(513)), Some(tonic::Code::InvalidArgument));
+    assert_eq!(refusal(machine, one_more(512)), None);
+    assert_eq!(refusal(machine, one_more(1)), Some(tonic::Code::ResourceExhausted));
+}
