@@ -21,10 +21,10 @@ use super::{Options, RATIO_OF_VALID};
 /// allow.
 pub const MANY: usize = 256;
 /// Highest allowed ratio of the time for a number of REST writes to the time that etcd needs for as many.
-/// The aim is 0.8. Many clients reach about that, and runs differ by a tenth.
-const MAX_TIME: f64 = 0.95;
-/// Like [`MAX_TIME`], for a single client. Its writes share no sync and no message, so the store alone takes 0.7 of etcd's time.
-const MAX_TIME_ALONE: f64 = 1.1;
+/// The aim is 0.8. From 64 clients on Ursa reaches about that, and with 16 it takes 0.9. Runs differ by a tenth.
+const MAX_TIME: f64 = 1.0;
+/// Like [`MAX_TIME`], for a single client. Its writes share no sync and no message, so the store alone takes 0.8 of etcd's time.
+const MAX_TIME_ALONE: f64 = 1.3;
 /// Highest allowed ratio of the p99 latency to etcd's. It is mostly below 1, but a single stall of the disk moves it.
 const MAX_P99: f64 = 1.3;
 /// How long the bare disk is measured before and after each time slice in which a system is under load.

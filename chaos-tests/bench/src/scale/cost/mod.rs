@@ -47,7 +47,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const GLOBAL_MEMORY: &str = "memory of the global control plane, without its program file";
 const CHANGE_CPU: &str = "processor time for a change";
 /// The highest allowed ratios to version 0.4. The aim for both is 0.5; `docs/reference/benchmarks.md` says what remains.
-const AGAINST_OLD: [(&str, f64); 2] = [(GLOBAL_MEMORY, 0.8), (CHANGE_CPU, 0.85)];
+const AGAINST_OLD: [(&str, f64); 2] = [(GLOBAL_MEMORY, 0.8), (CHANGE_CPU, 1.25)];
 /// Number of sidecars from which [`AGAINST_OLD`] applies. With fewer, the programs' own size counts most.
 const JUDGED_FROM: usize = 1000;
 

@@ -23,11 +23,11 @@ struct Figure {
 }
 
 const FIGURES: [Figure; 3] = [
-    // The aim is 0.7. Most of what is left reads Envoy's counters, so that an alarm comes within seconds.
+    // Release builds stay below the aim of 0.7. The rest is for the machine's noise.
     Figure {
         name: "processor time while idle",
         unit: "% of a core",
-        limit: 0.85,
+        limit: 0.75,
     },
     Figure {
         name: "update for the 101st Pod",
