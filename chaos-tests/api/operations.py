@@ -175,6 +175,20 @@ def rotate_ca(plane: Plane) -> None:
     plane.call(f"DELETE {rotation}", name="identity")
 
 
+def acknowledge(plane: Plane) -> None:
+    """Acknowledges the alarm about the offline zone `spare`. A reader without a token must not learn by whom."""
+
+    def of_zone() -> Json:
+        return next((one for one in plane.call("GET /alarms")["items"] if (one["topic"], one["zone"]) == ("Zone", "spare")), None)
+
+    alarm, operation = until("the offline zone has an alarm", of_zone)["id"], "POST /alarms/{id}/_acknowledge"
+    plane.call(operation, plane.example(operation), id=alarm)
+    if (shown := of_zone()["acknowledged"])["by"] or shown["comment"]:
+        failures.add(f"GET /alarms shows {shown} without a token")
+    plane.call("POST /alarms/{id}/_unacknowledge", id=alarm)
+    plane.call("POST /alarms/_test")
+
+
 @contextlib.contextmanager
 def examples(plane: Plane) -> Iterator[None]:
     """Writes an example of each kind that is not written yet, in a mesh without proxies. Deletes them afterwards."""
@@ -265,6 +279,7 @@ def main() -> int:
         change(top)
         lose_a_zone(top)
         rotate_ca(top)
+        acknowledge(top)
         with examples(top):
             until("the zone has the mesh", lambda: zone.call("GET /meshes", name="example")["items"])
             with examples(zone):

@@ -1,4 +1,5 @@
 //! The commands of `ursactl`. Each module has one command, or a few related ones.
+pub(crate) mod alarms;
 pub(crate) mod apply;
 pub(crate) mod auth;
 pub(crate) mod ca;

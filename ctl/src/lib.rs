@@ -34,8 +34,8 @@ mod wait;
 
 use access::{Access, InMesh};
 use commands::{
-    apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout, suggest,
-    support_bundle, token, traffic, upgrade, why, zones,
+    alarms, apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout,
+    suggest, support_bundle, token, traffic, upgrade, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
 use ursa_ctl_client::error::{Error, Exit, Result};
@@ -90,6 +90,9 @@ pub enum Command {
     Traffic(traffic::Traffic),
     /// Like `traffic`, refreshed every 2 seconds
     Top(traffic::Top),
+    /// List and acknowledge alarms: bad calls, failed checks and rollbacks
+    #[command(aliases = ["alarm", "alerts"])]
+    Alarms(alarms::Alarms),
     /// Suggest permissions, timeouts, or the services that each workload needs to reach, based on the last week's calls
     Suggest(suggest::Suggest),
     /// Show or follow events
@@ -176,7 +179,7 @@ impl Command {
         let only_shows = matches!(
             self,
             Self::Get(_) | Self::Describe(_) | Self::Proxies(_) | Self::Zones(_) | Self::Why(_) | Self::History(_) | Self::SupportBundle(_)
-        );
+        ) || matches!(&self, Self::Alarms(alarms) if alarms.only_shows());
         let place: Option<&mut InMesh> = match &mut self {
             Self::Get(get::Get { place, .. })
             | Self::Describe(describe::Describe { place, .. })
@@ -218,6 +221,7 @@ impl Command {
             | Self::Gui(gui::Gui { access, .. })
             | Self::Types(get::Types { access })
             | Self::Version(Version { access, .. }) => access,
+            Self::Alarms(alarms) => alarms.access(),
             Self::Token(token) => token.access(),
             Self::Zone(zone) => zone.access(),
             Self::Cluster(cluster) => cluster.access(),
@@ -276,6 +280,7 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Events(events) => events.run(),
         Command::Traffic(traffic) => traffic.run(),
         Command::Top(top) => top.run(),
+        Command::Alarms(alarms) => alarms.run(),
         Command::Suggest(suggest) => suggest.run(),
         Command::Gui(gui) => gui.run(),
         Command::Zones(zones) => zones.run(),

@@ -17,7 +17,7 @@ use ursa_runtime::{
 use ursa_state::Role;
 use ursa_sync::{KdsServer, Metrics, ServerConfig, ServerParts, TokenAuth};
 
-use crate::{config::Config, multi_zone};
+use crate::{alarms, config::Config, multi_zone};
 
 /// How often zones should send a health report. A report only updates the zone's displayed last-seen time. Dead connections are detected by
 /// HTTP/2 keepalive.
@@ -82,6 +82,7 @@ async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGu
     host.show_pending_deletions(kds.deletions());
     host.ask_zones(kds.zone_lines());
     host.supervise_rollouts();
+    alarms::start(host, config)?;
     let (plane, events) = (host.plane.clone(), host.events.clone());
     host.tasks.spawn("multi-zone-services", OnExit::Shutdown, |cancel| {
         multi_zone::run(plane, events, cancel)

@@ -11,6 +11,8 @@ use ursa_plane::commands::{NodeConfig, NodeSettings};
 use ursa_plane::config::{Cluster, Encryption, Events, History, Listen, Login, Node, Store, Tls, everywhere};
 use ursa_runtime::{config, telemetry};
 
+use crate::alarms::Notifications;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
@@ -25,6 +27,7 @@ pub struct Config {
     pub login: Login,
     pub history: History,
     pub events: Events,
+    pub notifications: Notifications,
     pub store: Store,
     pub diagnostics: Listen,
     pub tls: Tls,
@@ -67,6 +70,7 @@ impl Default for Config {
             kds: Kds::default(),
             history: History::default(),
             events: Events::default(),
+            notifications: Notifications::default(),
             store: Store::default(),
             diagnostics: Listen::everywhere(5680),
             tls: Tls::default(),
@@ -118,6 +122,7 @@ impl Config {
         self.tls.validate(&mut problems);
         self.history.validate(&mut problems);
         self.events.validate(&mut problems);
+        self.notifications.validate(&mut problems);
         self.login.validate(&mut problems);
         self.store.validate(&mut problems);
         self.encryption.validate(&mut problems);

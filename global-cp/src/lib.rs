@@ -5,6 +5,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
+pub mod alarms;
 pub mod app;
 pub mod cli;
 pub mod config;

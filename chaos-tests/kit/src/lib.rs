@@ -9,6 +9,7 @@
 //! - [`links`]: network links with delay, loss and NAT.
 //! - [`redirected`]: redirects a workload's outgoing connections to its sidecar, so that it can call services by DNS name. The sidecar
 //!   needs no separate user ID for this.
+//! - [`webhook`]: records the notifications that a program sends.
 //! - [`workloads`]: servers and clients for HTTP, gRPC and TCP.
 //!
 //! The functions panic when they fail, because a panic fails the test.
@@ -28,6 +29,7 @@ pub mod patience;
 pub mod programs;
 pub mod redirected;
 pub mod wait;
+pub mod webhook;
 pub mod workloads;
 
 /// Reports that the calling test is skipped, and why. The caller then returns from the test.

@@ -73,12 +73,7 @@ async fn a_global_tells_what_happened_also_after_a_restart() {
 async fn a_follower_that_is_left_alone_tells_that_it_has_lost_the_leader() {
     init();
     let mut cluster = Cluster::prepare(3);
-    (1..=3).for_each(|n| cluster.start(n));
-    for n in 1..=3 {
-        cluster.ready(n).await;
-    }
-    let leader = wait::until("a node leads", async || cluster.status(1).await["leader"].as_u64()).await;
-    let alone = u8::try_from(leader % 3 + 1).unwrap();
+    let alone = cluster.start_all().await % 3 + 1;
     let others = [alone % 3 + 1, (alone + 1) % 3 + 1];
     others.into_iter().for_each(|n| cluster.kill(n));
     let newest_is = async |cluster: &Cluster, wanted: &str| {

@@ -1,6 +1,7 @@
 //! Tests that run `global-cp` as real processes, alone and as a group of three. The module `nodes` starts them.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
+mod alarms;
 mod backup;
 mod cluster;
 mod encryption;

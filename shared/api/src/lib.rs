@@ -4,6 +4,7 @@
 //! A missing field reads as its default, because an earlier release may lack it. The responses about health are in `ursa-diagnosis`, those
 //! about calls in `ursa-traffic`, and the progress of a rollout is in `ursa-rollout`.
 
+pub mod alarms;
 pub mod applied;
 pub mod authorities;
 pub mod cluster;

@@ -126,7 +126,7 @@ impl Evidence {
 }
 
 /// Returns the name under which a proxy appears as a caller in traffic statistics.
-pub(crate) fn caller(dataplane: &Resource) -> Caller {
+pub fn caller(dataplane: &Resource) -> Caller {
     Caller {
         zone: dataplane.zone().unwrap_or_default().to_owned(),
         namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),

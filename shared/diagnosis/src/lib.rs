@@ -27,6 +27,6 @@ pub mod suggest;
 mod tests;
 pub mod why;
 
-pub use evidence::{Evidence, LostProxy};
+pub use evidence::{Evidence, LostProxy, caller};
 pub use finding::{Finding, Verdict, listed};
 pub use objects::OBJECT_EVENTS;

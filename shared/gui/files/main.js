@@ -9,6 +9,7 @@ import { Collection } from './lists.js';
 import { MeshMap } from './map.js';
 import { Menu, titleOfPage } from './menu.js';
 import { Mesh, Meshes } from './mesh.js';
+import { OnCall } from './on-call.js';
 import { Nodes, Overview } from './overview.js';
 import { useAnswer } from './parts.js';
 import { Policies } from './policies.js';
@@ -49,6 +50,7 @@ function page(address) {
   if (first === 'nodes') return html`<${Nodes} />`;
   if (first === 'events') return html`<${AllEvents} subject=${address.slice(1)} />`;
   if (first === 'apply') return html`<${Apply} />`;
+  if (first === 'alarms') return html`<${OnCall} wanted=${second} />`;
   if (first === 'map') return html`<${MeshMap} wanted=${second} />`;
   if (first === 'why') return html`<${Why} />`;
   if (first === 'policies') return html`<${Policies} />`;

@@ -4,10 +4,11 @@ import { useAnswer, withoutHash } from './parts.js';
 import { isService, parseKri } from './services.js';
 
 const MENU = [
-  ['', 'Overview'], ['map', 'Map'], ['traffic', 'Traffic'], ['why', 'Why'], ['services', 'Services'], ['dataplanes', 'Proxies'], ['zones', 'Zones'],
-  ['meshes', 'Meshes'], ['policies', 'Policies'], ['rollouts', 'Rollouts'], ['history', 'History'], ['events', 'Events'], ['apply', 'Apply'],
+  ['', 'Overview'], ['alarms', 'Alarms'], ['map', 'Map'], ['traffic', 'Traffic'], ['why', 'Why'], ['services', 'Services'], ['dataplanes', 'Proxies'],
+  ['zones', 'Zones'], ['meshes', 'Meshes'], ['policies', 'Policies'], ['rollouts', 'Rollouts'], ['history', 'History'], ['events', 'Events'],
+  ['apply', 'Apply'],
 ];
-const GLOBAL_ONLY = ['zones', 'rollouts'];
+const GLOBAL_ONLY = ['alarms', 'zones', 'rollouts'];
 const TITLES = new Map([...MENU, ['login', 'Log in'], ['nodes', 'Nodes'], ['meshservices', 'Services']]);
 
 /** Returns the path of the menu entry that an address belongs to. `kinds` lists the resource types. */
@@ -26,7 +27,7 @@ export function titleOfPage(address) {
   const name = parseKri(last)?.name ?? withoutHash(last);
   if (third === '_why' && first === 'meshes') return 'Why';
   if (first === 'history' && /^\d+$/.test(second)) return `Revision ${second}`;
-  if (second && ['map', 'traffic', 'history', 'events'].includes(first)) return `${TITLES.get(first)}: ${name}`;
+  if (second && ['alarms', 'map', 'traffic', 'history', 'events'].includes(first)) return `${TITLES.get(first)}: ${name}`;
   const isList = !second || (first === 'meshes' && address.length === 3);
   return (isList && TITLES.get(last)) || name;
 }

@@ -41,6 +41,7 @@ pub const FILES: &[(&str, &[u8])] = files![
     "menu.js",
     "mesh.js",
     "numbers.js",
+    "on-call.js",
     "overview.js",
     "parts.js",
     "plan.js",

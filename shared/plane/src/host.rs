@@ -8,12 +8,13 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, pin::pin, sync:
 use anyhow::{Context, Result};
 use axum::Router;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
 use ursa_backend::{Backend, Site, bootstrap};
 use ursa_diagnosis::check::production;
 use ursa_model::Kind;
-use ursa_rest::{Api, EnrolmentEndpoint, GuiFiles, Info, oidc::Provider};
+use ursa_rest::{Api, EnrolmentEndpoint, GuiFiles, Info, Route, oidc::Provider};
 use ursa_runtime::{
     Backoff, CancellationToken, Readiness, ReadinessGuard, SharedRegistry, Stages, descriptors,
     diagnostics::{self, new_registry_of},
@@ -95,6 +96,7 @@ pub struct Host {
     shown: StatusSource,
     pending_deletions: PendingDeletions,
     added_checks: checks::AddedChecks,
+    added_routes: Mutex<Vec<Route>>,
     quotas: LeadersQuotas,
     listeners: Listeners,
 }
@@ -293,6 +295,7 @@ impl Host {
                 shown,
                 pending_deletions,
                 added_checks: Arc::default(),
+                added_routes: Mutex::default(),
                 quotas,
                 listeners,
             };
@@ -380,6 +383,11 @@ impl Host {
         });
     }
 
+    /// Adds the program's own routes to the REST API. Call it before [`Host::serve_api`].
+    pub fn add_routes(&self, routes: Vec<Route>) {
+        self.added_routes.lock().extend(routes);
+    }
+
     /// Serves the REST API. `entrance` is the gRPC port: zones connect to it at a global control plane, and proxies at a zone.
     ///
     /// # Errors
@@ -420,6 +428,7 @@ impl Host {
                 others.extend(routes(&self.plane.store));
             }
             others.extend(backup::routes(&self.plane, &api.site, self.server_ca()));
+            others.append(&mut self.added_routes.lock());
             let requests = Requests::new(&mut self.registry.lock());
             let router = requests.measure(ursa_rest::router_with(api, others));
             self.serve_https("api", address, router, &["h2", "http/1.1"], Versions::Tls12AndTls13)
@@ -535,7 +544,8 @@ fn sans(config: &HostConfig) -> Vec<String> {
     sans
 }
 
-fn hostname() -> String {
+/// Returns this machine's name, or `localhost`.
+pub fn hostname() -> String {
     tls::local_names()
         .into_iter()
         .find(|n| n != "localhost" && n.parse::<std::net::IpAddr>().is_err())

@@ -37,6 +37,6 @@ const _: () = assert!(
     "no program is built with the features `testing` and `defects` of ursa-store: leave out --workspace, or name the packages"
 );
 
-pub use host::{Host, HostConfig};
+pub use host::{Host, HostConfig, hostname};
 pub use plane::{Plane, SecondaryStore};
 pub use shutdown::exit_code;

@@ -48,7 +48,7 @@ pub use access::oidc;
 pub use base::reply::{Answer, RawAnswer, ok, reply};
 pub use base::{error::Error, parameters};
 pub use credentials::records::watched_user_tokens;
-pub use inspecting::health::zone_checks;
+pub use inspecting::health::{health_evidence, zone_checks};
 pub use reading::in_effect::IN_EFFECT_HEADER;
 pub use reading::wait::{APPLIED_HEADER, WAIT_HEADER};
 pub use router::{router, router_with};
@@ -57,6 +57,7 @@ pub use routing::operation::{Operation, Right};
 pub use routing::route::{Handler, Route};
 pub use routing::{gui::GuiFiles, input::Input};
 pub use warnings::StoredWarnings;
+pub use writing::propose_error;
 
 /// A function that returns what the control plane knows about itself.
 pub type PlaneSource = Arc<dyn Fn() -> BoxFuture<'static, PlaneState> + Send + Sync>;

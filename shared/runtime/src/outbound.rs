@@ -3,6 +3,7 @@
 //! The two variables have the same meaning as in Go programs such as kubectl and Helm
 //! (<https://pkg.go.dev/golang.org/x/net/http/httpproxy>): the upper-case name takes precedence over the lower-case one, loopback addresses
 //! are never proxied, and an entry of `NO_PROXY` may have a port. TLS runs end to end, inside a `CONNECT` tunnel.
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Once;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http::Uri;
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::uri::Scheme;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
@@ -21,6 +23,7 @@ use tokio::net::TcpStream;
 use tower::{Service, ServiceExt, util::BoxCloneService};
 use tracing::warn;
 
+use crate::Secret;
 use crate::error::Chain;
 use crate::lease::within;
 use crate::progress::{MeteredStream, Progress};
@@ -43,6 +46,21 @@ where
     trust.alpn_protocols.clear();
     let builder = HttpsConnectorBuilder::new().with_tls_config(trust).https_or_http().enable_http1();
     hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(builder.wrap_connector(Connector::from_environment()))
+}
+
+/// Converts the request headers of a configuration.
+///
+/// # Errors
+/// A name or a value is invalid. The message never quotes a value.
+pub fn headers(configured: &BTreeMap<String, Secret<String>>) -> Result<HeaderMap, String> {
+    let header = |(name, value): (&String, &Secret<String>)| {
+        let parsed = name
+            .parse::<HeaderName>()
+            .ok()
+            .zip(HeaderValue::from_str(value.expose().trim()).ok());
+        parsed.ok_or_else(|| format!("the name or the value of {name:?} has characters that no HTTP header may have"))
+    };
+    configured.iter().map(header).collect()
 }
 
 /// Opens TCP connections, directly or through a proxy. hyper and tonic use it as a connector.

@@ -114,7 +114,21 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     tab.shows("got gRPC status INTERNAL").await?;
     let fields = "return [...document.querySelectorAll('main input')].map(({ value }) => value)";
     tab.returns(fields, &json!(["checkout", "pay"])).await?;
-    tab.check_layout(&pictures, "why-outage").await
+    tab.check_layout(&pictures, "why-outage").await?;
+    acknowledge(&tab, &pictures).await
+}
+
+/// Acknowledges the outage on the page Alarms, with a comment that must stay text.
+async fn acknowledge(tab: &Tab, pictures: &Path) -> anyhow::Result<()> {
+    let card = "//section[contains(h3, 'Calls to pay in west fail')]";
+    tab.click("//nav/a[.='Alarms']").await?;
+    tab.shows("This affects checkout").await?;
+    tab.write(&format!("{card}//input"), super::MARKUP).await?;
+    tab.click(&format!("{card}//button[.='Acknowledge']")).await?;
+    tab.shows(&format!("by mesh-system:admin: {}", super::MARKUP)).await?;
+    tab.check_layout(pictures, "alarms").await?;
+    tab.click(&format!("{card}//button[.='Unacknowledge']")).await?;
+    has(tab, ".acknowledgement b", &[]).await
 }
 
 /// Checks that each view of a mesh with 300 services keeps to [`LIMITS`], and says what it leaves out.

@@ -22,7 +22,7 @@ async fn protect(mesh: &Mesh, service: &str, authorizer: &str) {
     }
 }
 
-fn error(protocol: Protocol) -> Fault {
+pub fn error(protocol: Protocol) -> Fault {
     match protocol {
         Protocol::Grpc => Fault::GrpcStatusInTrailers(Code::Internal),
         Protocol::Tcp | Protocol::TcpServerFirst => Fault::Close,

@@ -11,5 +11,6 @@ mod changes;
 mod harmless;
 pub mod mesh;
 mod network;
+mod notifications;
 mod support_bundle;
 pub mod verdicts;

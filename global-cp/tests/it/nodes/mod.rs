@@ -97,6 +97,16 @@ impl Cluster {
         self.spawn(n, program);
     }
 
+    /// Starts all nodes, waits until they are ready, and returns the leader.
+    pub async fn start_all(&mut self) -> u8 {
+        (1..=self.size).for_each(|n| self.start(n));
+        for n in 1..=self.size {
+            self.ready(n).await;
+        }
+        let leader = wait::until("a node leads", async || self.status(1).await["leader"].as_u64()).await;
+        u8::try_from(leader).unwrap()
+    }
+
     /// Starts a node whose data folder is a private file system of the given size in MiB. Returns `false` if this user may not mount one.
     pub fn start_on_small_disk(&mut self, n: u8, mebibytes: u32) -> bool {
         let data = self.path(&format!("data{n}"));

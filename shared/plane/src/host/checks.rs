@@ -58,7 +58,8 @@ impl Host {
         self.added_checks.lock().push((name, Box::new(check)));
     }
 
-    pub(super) fn plane_source(&self) -> PlaneSource {
+    /// Returns the function that collects what this node knows about itself.
+    pub fn plane_source(&self) -> PlaneSource {
         let (status, pending, added) = (self.shown.clone(), self.pending_deletions.clone(), self.added_checks.clone());
         let (role, ca_pem) = (self.plane.role, self.tls.ca_pem().to_owned());
         let (watched, settings) = (self.tokens.clone(), self.production.clone());

@@ -31,6 +31,11 @@ pub struct User {
 }
 
 impl User {
+    /// Whether the request had no token.
+    pub fn is_anonymous(&self) -> bool {
+        self.name == ANONYMOUS
+    }
+
     pub(crate) fn anonymous() -> Self {
         Self {
             name: ANONYMOUS.into(),

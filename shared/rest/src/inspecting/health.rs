@@ -4,7 +4,7 @@
 use futures::future::{OptionFuture, join, join3};
 use ursa_backend::{Backend, Freshness};
 use ursa_diagnosis::{
-    Finding, Verdict,
+    Evidence, Finding, Verdict,
     check::{self, Check, Report, ZoneChecks, plane, production},
     incident, service_calls,
     services::Services,
@@ -51,7 +51,22 @@ fn mesh(call: &Call) -> Option<&str> {
 
 /// Runs the checks of the mesh. `here` is the zone of this control plane.
 async fn of_mesh(backend: &dyn Backend, catalog: &Catalog, here: Option<&str>, mesh: Option<&str>) -> Result<Report, Error> {
-    let mut evidence = collect(backend, catalog, here, mesh, Some(Query::default())).await?;
+    let evidence = health_evidence(backend, catalog, here, mesh, Some(Query::default())).await?;
+    judge(move || check::of(&evidence)).await
+}
+
+/// Collects the input for the checks of the mesh. `here` is the zone of this control plane. `calls` selects the traffic statistics.
+///
+/// # Errors
+/// The events cannot be read.
+pub async fn health_evidence(
+    backend: &dyn Backend,
+    catalog: &Catalog,
+    here: Option<&str>,
+    mesh: Option<&str>,
+    calls: Option<Query>,
+) -> Result<Evidence, Error> {
+    let mut evidence = collect(backend, catalog, here, mesh, calls).await?;
     if let Some(events) = backend.events() {
         for (reason, age) in ursa_diagnosis::OBJECT_EVENTS {
             let since = Timestamp(evidence.now.0.saturating_sub(age));
@@ -59,7 +74,7 @@ async fn of_mesh(backend: &dyn Backend, catalog: &Catalog, here: Option<&str>, m
             evidence.object_events.extend(found);
         }
     }
-    judge(move || check::of(&evidence)).await
+    Ok(evidence)
 }
 
 /// Runs all checks. A global control plane also asks its zones for their checks.

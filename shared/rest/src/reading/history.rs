@@ -4,7 +4,7 @@ use ursa_api::{
     history::{ChangeSummary, ChangeWithValues, Entry, Range},
     lists::{Log, Page},
 };
-use ursa_model::ResourceKey;
+use ursa_model::{Kind, ResourceKey};
 use ursa_state::{Change, KeyFilter, LogEntry, Operation};
 
 use super::past::{self, Selection};
@@ -12,7 +12,7 @@ use crate::base::{Answer, Envelope, Error, ok, parameters, token_record::is_toke
 use crate::routes;
 use crate::routing::{Call, Route};
 
-/// Minimum number of revisions that are read at once, because many in a row may only record tokens.
+/// Minimum number of revisions that are read at once, because many in a row may only record tokens or alarms.
 const MIN_READ: usize = 64;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -79,7 +79,7 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
         let from = from.map_or(Ok(past.oldest()), |from| from.resolve(view, "from"))?;
         let to = to.map_or(Ok(view.revision()), |to| to.resolve(view, "to"))?;
         in_order(from, to)?;
-        let has = |key: &ResourceKey| wanted.has(key) || (wanted.is_everything() && is_token_record(key));
+        let has = |key: &ResourceKey| wanted.has(key) || (wanted.is_everything() && is_bookkeeping(key));
         let one = wanted.key();
         let all = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);
         past.diff(to, to, all).map_err(|error| past::failed("to", error))?;
@@ -90,7 +90,7 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
                 .log(from, to, all, !wanted.is_everything(), most)
                 .map_err(|error| past::failed("from", error))?;
             newest = read.get(most - 1).and_then(|last| last.revision.checked_sub(1));
-            found.extend(read.into_iter().filter_map(without_token_records));
+            found.extend(read.into_iter().filter_map(without_bookkeeping));
         }
         Ok((from, to, found))
     })
@@ -106,10 +106,15 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
     ok(&range(&call, from, to, rest))
 }
 
-/// Removes the records of issued tokens from a revision. Returns `None` if it has changed nothing else.
-fn without_token_records(mut entry: LogEntry) -> Option<LogEntry> {
+/// Whether a resource records issued tokens or alarms. Such records change nothing in the mesh.
+fn is_bookkeeping(key: &ResourceKey) -> bool {
+    is_token_record(key) || (key.kind() == Kind::Config && key.name() == ursa_api::alarms::RECORD)
+}
+
+/// Removes the records of issued tokens and of alarms from a revision. Returns `None` if it has changed nothing else.
+fn without_bookkeeping(mut entry: LogEntry) -> Option<LogEntry> {
     let had_changes = !entry.changes.is_empty();
-    entry.changes.retain(|(key, _)| !is_token_record(key));
+    entry.changes.retain(|(key, _)| !is_bookkeeping(key));
     (!had_changes || !entry.changes.is_empty()).then_some(entry)
 }
 

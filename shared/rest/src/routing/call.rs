@@ -353,6 +353,15 @@ impl Call {
         }
     }
 
+    /// Audits a write that the handler has proposed by itself.
+    pub fn audit_write(&self, subject: &str, outcome: Result<Revision, &Error>) {
+        let id = self.request_id().ok().flatten().map(|id| id.to_string()).unwrap_or_default();
+        match outcome {
+            Ok(revision) => audit::written(&self.caller, &self.method, subject, revision, http::StatusCode::OK, &id),
+            Err(error) => audit::write_failed(&self.caller, &self.method, subject, error, &id),
+        }
+    }
+
     /// The request id that the client chose.
     pub(crate) fn request_id(&self) -> Result<Option<RequestId>, Error> {
         let value = match (self.headers.get(REQUEST_ID_HEADER), self.headers.get(IDEMPOTENCY_HEADER)) {

@@ -27,7 +27,7 @@ impl<T> Input<T> {
 impl<T: DeserializeOwned + JsonSchema> Input<T> {
     /// Reads a small object whose fields all have defaults, and reports all errors together. Unknown fields are errors too: if a token
     /// request's misspelt restriction were ignored, the token would allow more than intended.
-    pub(crate) async fn fields(self, call: &Call) -> Result<T, Error> {
+    pub async fn fields(self, call: &Call) -> Result<T, Error> {
         let format = body::format(&call.headers)?;
         let Value::Object(mut given) = body::parse(format, self.bytes(call).await?).await.map_err(Error::bad_request)? else {
             return Err(Error::bad_request("expected an object"));

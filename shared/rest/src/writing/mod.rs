@@ -16,7 +16,8 @@ mod rules;
 mod upgrades;
 mod write;
 
-pub(crate) use write::{Write, WriteId, commit_with, propose_error, rejected};
+pub use write::propose_error;
+pub(crate) use write::{Write, WriteId, commit_with, rejected};
 
 pub(crate) fn routes(api: &crate::Api) -> Vec<crate::Route> {
     let all = [

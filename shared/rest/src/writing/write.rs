@@ -295,7 +295,7 @@ async fn try_commit(
 }
 
 /// Converts a failed proposal to the error response for the client.
-pub(crate) fn propose_error(reason: &ProposeError, id: RequestId) -> Error {
+pub fn propose_error(reason: &ProposeError, id: RequestId) -> Error {
     match reason {
         ProposeError::Unavailable(why) => Error::unavailable(why),
         ProposeError::Unknown => Error::outcome_unknown(id),

@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use axum::http::{HeaderMap, Uri};
 use serde::{Deserialize, Serialize};
-use ursa_runtime::{Secret, config::Problems};
+use ursa_runtime::{Secret, config::Problems, outbound};
 
 /// Minimum value of `max_bytes`. This size holds about a week of history for a few pairs of caller and service.
 const LEAST: u64 = 1 << 20;
@@ -105,16 +105,7 @@ impl Otlp {
     }
 
     pub(super) fn header_map(&self) -> Result<HeaderMap, String> {
-        let header = |(name, value): (&String, &Secret<String>)| {
-            let parsed = name
-                .parse::<HeaderName>()
-                .ok()
-                .zip(HeaderValue::from_str(value.expose().trim()).ok());
-            parsed.ok_or_else(|| {
-                format!("traffic.otlp.headers: the name or the value of {name:?} has characters that no HTTP header may have")
-            })
-        };
-        self.headers.iter().map(header).collect()
+        outbound::headers(&self.headers).map_err(|why| format!("traffic.otlp.headers: {why}"))
     }
 }
 

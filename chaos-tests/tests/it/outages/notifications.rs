@@ -1,0 +1,68 @@
+//! The messages that a chat gets during outages of real calls.
+use http::Method;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use ursa_harness::clouds::{node_name, proxies::resource};
+use ursa_test_kit::{wait, webhook::Webhook, workloads::Server};
+
+use super::applications::error;
+use super::mesh::Mesh;
+
+/// Restarts the global control plane with a webhook as its receiver.
+async fn add_chat(mesh: &mut Mesh) -> Webhook {
+    let (clouds, name) = (&mut mesh.clouds, node_name(1));
+    let (chat, file) = (
+        clouds.nodes[0].run(Webhook::start()).await,
+        clouds.paths.data.join(format!("{name}.yaml")),
+    );
+    let mut config: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    config["notifications"] = json!({"interval": "2s", "settle": "4s", "receivers": {"chat": {"type": "slack", "url": chat.url}}});
+    std::fs::write(file, config.to_string()).unwrap();
+    clouds.signal(&name, Signal::SIGTERM).unwrap().wait().await.unwrap();
+    clouds.start_node(1).await.unwrap();
+    clouds.leader().await.unwrap();
+    chat
+}
+
+#[tokio::test]
+async fn a_chain_of_failures_is_one_message_and_a_rollback_is_another() {
+    let Some(mut mesh) = Mesh::start().await else { return };
+    let chat = add_chat(&mut mesh).await;
+    mesh.add_service("last", 1).await;
+    mesh.add_instance("middle", Some("last")).await;
+    mesh.call(&["middle"], 1, 5).await;
+
+    mesh.fail("last", 1, error);
+    let message = chat.wait_for("Critical: Calls to").await;
+    assert!(message.contains("last in west"), "the cause is missing: {message}");
+    let id = message.rsplit('/').next().unwrap();
+    let list = async || mesh.clouds.ursactl(&["alarms"]).await.unwrap().1;
+    wait::for_state("the alarm names the consequence", list, |list| {
+        list.contains("This affects middle in west")
+    })
+    .await;
+    let (done, shown) = mesh.clouds.ursactl(&["alarms", "ack", id, "--comment", "mine"]).await.unwrap();
+    assert!(done && shown.contains("by mesh-system:admin: mine"), "{shown}");
+    chat.wait_for("Acknowledged: Calls to").await;
+    mesh.servers["last"][0].iter().for_each(Server::recover);
+
+    let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "http"}});
+    let patch = json!({"cluster": {"operation": "Add", "value": "name: refused\ntype: EDS\nconnectTimeout: 1s"}});
+    let refused = resource(
+        "MeshProxyPatch",
+        "refused",
+        json!({"targetRef": target, "default": {"appendModifications": [patch]}}),
+    );
+    let rollout = json!({"name": "bad", "waves": "east", "put": [refused]});
+    mesh.global()
+        .call(Method::POST, "/meshes/default/rollouts", Some(rollout))
+        .await
+        .unwrap();
+    chat.wait_for("Warning: Rollout bad was rolled back").await;
+
+    chat.wait_for(&message.lines().next().unwrap().replace("Critical", "Resolved"))
+        .await;
+    for words in ["Critical: Calls to", "Rollout bad"] {
+        assert_eq!(chat.texts_with(words).len(), 1, "{:#?}", chat.texts_with(""));
+    }
+}

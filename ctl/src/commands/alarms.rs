@@ -1,0 +1,204 @@
+//! `ursactl alarms`: lists and acknowledges the alarms of the global control plane, and tests its notifications.
+use clap::{Args, Subcommand};
+use hyper::Method;
+use serde_json::{Value, json};
+use ursa_api::alarms::{Alarm, AlarmList, NotificationTest, ReceiverState, Severity, State};
+use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_diagnosis::{Finding, Verdict};
+
+use super::why::Form;
+use crate::access::Access;
+use crate::durations::age;
+use crate::kinds::part;
+use crate::terminal::{Colour, Paint, line, note, print, print_data, warn, width};
+use crate::{report, resource, text::wrap};
+
+const NO_RECEIVER: &str = "no receiver gets notifications: set `notifications.receivers` at the global control plane";
+
+#[derive(Args, Clone, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Alarms {
+    #[command(subcommand)]
+    action: Option<Action>,
+    /// Also show the alarms that were resolved in the last hour
+    #[arg(long)]
+    all: bool,
+    /// Output format
+    #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
+    output: Form,
+    #[command(flatten)]
+    access: Access,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+enum Action {
+    /// Tell the others that you take care of an alarm
+    #[command(alias = "acknowledge")]
+    Ack {
+        /// The alarm's id
+        id: String,
+        /// A note for the others
+        #[arg(long, value_name = "TEXT")]
+        comment: Option<String>,
+        #[command(flatten)]
+        access: Access,
+    },
+    /// Remove the acknowledgement of an alarm
+    #[command(alias = "unacknowledge")]
+    Unack {
+        /// The alarm's id
+        id: String,
+        #[command(flatten)]
+        access: Access,
+    },
+    /// Send a test notification to each receiver
+    Test {
+        #[command(flatten)]
+        access: Access,
+    },
+}
+
+impl Alarms {
+    pub fn access(&mut self) -> &mut Access {
+        match &mut self.action {
+            Some(Action::Ack { access, .. } | Action::Unack { access, .. } | Action::Test { access }) => access,
+            None => &mut self.access,
+        }
+    }
+
+    /// Whether the command only lists the alarms.
+    pub(crate) fn only_shows(&self) -> bool {
+        self.action.is_none()
+    }
+
+    pub fn run(&self) -> Result<()> {
+        let answer = match &self.action {
+            None => return self.list(),
+            Some(Action::Test { access }) => return test(access),
+            Some(Action::Ack { id, comment, access }) => {
+                post(access, &format!("{}/_acknowledge", part(id)), Some(&json!({"comment": comment})))?
+            }
+            Some(Action::Unack { id, access }) => post(access, &format!("{}/_unacknowledge", part(id)), None)?,
+        };
+        print(&render(&typed(&answer)?, width(), Paint::stdout()))
+    }
+
+    fn list(&self) -> Result<()> {
+        let mut answer = read(&mut self.access.open()?)?;
+        if let Some(items) = answer.get_mut("items").and_then(Value::as_array_mut) {
+            items.retain(|alarm| self.all || alarm.get("ended").is_none());
+        }
+        if self.output == Form::Json {
+            return print_data(&resource::json(&answer)?);
+        }
+        let list: AlarmList = typed(&answer)?;
+        print(&Vec::from_iter(list.items.iter().map(|alarm| render(alarm, width(), Paint::stdout()))).join("\n"))?;
+        if list.items.is_empty() {
+            note(if list.missing.is_empty() {
+                "There is no alarm."
+            } else {
+                "No alarm is known."
+            });
+        }
+        if list.unlisted > 0 {
+            warn(&format!("{} more problems are not listed", list.unlisted));
+        }
+        for missing in &list.missing {
+            warn(&format!("zone {} may have further problems: {}", missing.zone, missing.reason));
+        }
+        for ReceiverState { name, problem } in &list.receivers {
+            if let Some(problem) = problem {
+                warn(&format!("notifications do not reach {name}: {problem}"));
+            }
+        }
+        if list.receivers.is_empty() {
+            warn(NO_RECEIVER);
+        }
+        Ok(())
+    }
+}
+
+fn read(client: &mut Client) -> Result<Value> {
+    let absent = "only a global control plane of version 0.5 or newer has this list; `ursactl check` shows what is wrong here";
+    client.find("/alarms")?.ok_or_else(|| Error::failed(absent))
+}
+
+fn post(access: &Access, path: &str, body: Option<&Value>) -> Result<Value> {
+    let mut client = access.open()?;
+    match client.call(Method::POST, &format!("/alarms/{path}"), body) {
+        Ok(answer) => Ok(answer.body),
+        // Tell an unknown alarm from a control plane that has no such route.
+        Err(error) if matches!(error.exit(), Exit::NotFound) => read(&mut client).and(Err(error)),
+        Err(error) => Err(error),
+    }
+}
+
+fn test(access: &Access) -> Result<()> {
+    let NotificationTest { receivers } = typed(&post(access, "_test", None)?)?;
+    if receivers.is_empty() {
+        return Err(Error::failed(NO_RECEIVER));
+    }
+    for ReceiverState { name, problem } in &receivers {
+        let finding = match problem {
+            None => Finding::ok(format!("{name} has accepted the test")),
+            Some(problem) => Finding::new(Verdict::Failed, format!("{name}: {problem}"), ""),
+        };
+        print(&report::render(&finding, width(), Paint::stdout()))?;
+    }
+    match receivers.iter().all(|receiver| receiver.problem.is_none()) {
+        true => Ok(()),
+        false => Err(Error::failed("the test did not reach every receiver")),
+    }
+}
+
+/// Formats an alarm: a line with its id and state, and its texts below. `width` is the terminal's width, if the text must fit.
+fn render(alarm: &Alarm, width: Option<usize>, paint: Paint) -> String {
+    let about = &alarm.description;
+    let (colour, state) = match (alarm.state, about.severity) {
+        (State::Firing, Severity::Critical) => (Colour::Red, "critical"),
+        (State::Firing, Severity::Warning) => (Colour::Yellow, "warning"),
+        (State::Recovering, _) => (Colour::Yellow, "recovering"),
+        (State::Unknown, _) => (Colour::Faint, "unknown, because its zone or node does not respond"),
+        (State::Resolved, _) => (Colour::Green, "resolved"),
+    };
+    let labelled = |label: &str, text: &str| if text.is_empty() { String::new() } else { format!("{label}{text}") };
+    let ago = |label: &str, time: Option<&String>| time.map(|time| format!("{label} {} ago", age(time))).unwrap_or_default();
+    let facts = [
+        labelled(", in mesh ", if about.mesh == "default" { "" } else { &about.mesh }),
+        ago(", began", alarm.since.as_ref()),
+        ago(", ended", alarm.ended.as_ref()),
+        labelled(", sent to ", &alarm.notified.join(" and ")),
+    ];
+    let mut out = format!("{}  {}{}\n", line(&alarm.id), paint.paint(colour, state), line(&facts.concat()));
+    let mut texts = vec![about.summary.clone(), about.reason.clone(), labelled("-> ", &about.advice)];
+    if let Some(one) = &alarm.acknowledged {
+        texts.push(ago("Acknowledged", Some(&one.at)) + &labelled(" by ", &one.by) + &labelled(": ", &one.comment));
+    }
+    let room = width.map_or(usize::MAX, |width| width.saturating_sub(2).max(40));
+    for row in texts
+        .iter()
+        .filter(|text| !text.is_empty())
+        .flat_map(|text| wrap(&line(text), room))
+    {
+        out += &format!("  {row}\n");
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alarm_shows_its_cause_and_stays_text() {
+        let alarm = json!({
+            "id": "0a1b", "state": "firing", "severity": "critical", "mesh": "shop", "notified": ["chat", "pager"],
+            "summary": "Calls to pay fail", "reason": "/a\u{1b}[2J\nb", "advice": "Read its log",
+        });
+        assert_eq!(
+            render(&typed(&alarm).unwrap(), None, Paint(false)),
+            "0a1b  critical, in mesh shop, sent to chat and pager\n  Calls to pay fail\n  /a\\u{1b}[2J b\n  -> Read its log\n"
+        );
+    }
+}

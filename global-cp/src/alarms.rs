@@ -1,0 +1,202 @@
+//! Tells the person on call about bad calls, failed checks and rollbacks.
+//!
+//! ```text
+//! zones, checks ──> [`problems`] ──> [`tracker`] ──> [`ledger`] in the store ──> [`delivery`] ──> Alertmanager, Slack
+//!                        '─────────> [`routes`] <──────'
+//! ```
+//! Invariants:
+//! - The store holds which alarms are open, and what each receiver has accepted. So a new leader neither repeats nor forgets a message.
+//! - A message is recorded after it was sent. If the leader dies between the two, the message is sent twice.
+//! - Each receiver has a task of its own, and nothing else waits for that task.
+//! - Without a receiver and without an acknowledged alarm, nothing runs in the background.
+
+mod delivery;
+mod ledger;
+mod messages;
+mod problems;
+mod receiver;
+mod routes;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod tracker;
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use futures::future::join3;
+use tokio::sync::watch;
+use tracing::{debug, warn};
+use ursa_backend::{Backend, Freshness};
+use ursa_diagnosis::{Finding, Verdict};
+use ursa_model::{Kind, Timestamp};
+use ursa_plane::{Host, Plane};
+use ursa_questions::{question::Question, survey::Survey};
+use ursa_rest::{Error, PlaneSource};
+use ursa_runtime::{CancellationToken, heartbeat, tasks::OnExit};
+use ursa_state::{Catalog, Changeset, RequestId, Revision, View};
+
+pub use self::settings::Notifications;
+use self::{delivery::Delivery, ledger::Ledger, problems::Observation, receiver::Receiver, tracker::Tracker};
+use crate::config::Config;
+
+/// Maximum number of attempts to change the ledger while others change it too.
+const MAX_ATTEMPTS: usize = 32;
+/// The actor of the control plane's own writes to the ledger.
+const ACTOR: &str = "alarms";
+
+/// The state that the tasks and the routes share.
+struct Alarms {
+    plane: Plane,
+    own_state: PlaneSource,
+    node: u64,
+    receivers: Vec<Arc<Receiver>>,
+    interval: Duration,
+    settle: Duration,
+    /// The alarms that say that this node cannot use the store, and so are only in memory. Each pass wakes the subscribers.
+    unstored: watch::Sender<Ledger>,
+}
+
+/// Starts the tasks that track and send alarms, and adds their routes and their check to the API.
+pub(crate) fn start(host: &Host, config: &Config) -> anyhow::Result<()> {
+    let settings = &config.notifications;
+    let gui = settings.gui_url(&config.tls.extra_sans, config.api.address);
+    let mut receivers = Vec::new();
+    for (name, receiver) in &settings.receivers {
+        let receiver = Receiver::new(name, receiver, &gui).with_context(|| format!("notifications.receivers.{name}"))?;
+        receivers.push(Arc::new(receiver));
+    }
+    let alarms = Arc::new(Alarms {
+        plane: host.plane.clone(),
+        own_state: host.plane_source(),
+        node: config.node.id,
+        receivers,
+        interval: settings.interval,
+        settle: settings.settle,
+        unstored: watch::Sender::default(),
+    });
+    for receiver in &alarms.receivers {
+        let delivery = Delivery::new(alarms.clone(), receiver.clone());
+        host.tasks.spawn("notifications", OnExit::Shutdown, |cancel| async move {
+            cancel.run_until_cancelled(Box::pin(delivery.run(&cancel))).await;
+            cancel.cancelled().await;
+        });
+    }
+    let store = host.plane.store.clone();
+    host.add_check("notifications", move || failing_receivers(&store.view()));
+    host.add_routes(routes::routes(&alarms));
+    host.tasks.spawn("alarms", OnExit::Shutdown, |cancel| async move {
+        cancel.run_until_cancelled(Box::pin(alarms.track(&cancel))).await;
+        // If the store has shut down, the process is about to exit.
+        cancel.cancelled().await;
+    });
+    Ok(())
+}
+
+fn failing_receivers(view: &View) -> Vec<Finding> {
+    let advice = "Ursa keeps trying. Check `notifications.receivers` of the global control plane, then run `ursactl alarms test`";
+    let finding = |(name, why)| Finding::new(Verdict::Warning, format!("Notifications do not reach {name}: {why}"), advice);
+    match Ledger::read(view) {
+        Ok(ledger) => ledger.failures.into_iter().map(finding).collect(),
+        Err(error) => vec![Finding::new(Verdict::Unknown, error.title(), "")],
+    }
+}
+
+impl Alarms {
+    async fn catalog(&self, freshness: Freshness) -> Result<Catalog, Error> {
+        self.plane.catalog(freshness).await.map_err(|why| Error::unavailable(&why))
+    }
+
+    /// Runs the checks here and in all zones, and returns what is wrong now.
+    async fn observe(&self, catalog: &Catalog) -> Result<Observation, Error> {
+        let zones = self.plane.respondent().ok_or_else(|| Error::try_later("this node is starting"))?;
+        let (evidence, own, zones) = Box::pin(join3(
+            ursa_rest::health_evidence(&self.plane, catalog, None, None, None),
+            (self.own_state)(),
+            Survey::ask(&*zones, Question::Checks { mesh: None }),
+        ))
+        .await;
+        let evidence = evidence?;
+        let observed = tokio::task::spawn_blocking(move || Observation::of(&evidence, &own, &zones)).await;
+        observed.map_err(|_| Error::internal("Could not judge the health"))
+    }
+
+    /// Changes the stored ledger. `change` runs again if another write came between. Nothing is written if it changes nothing.
+    async fn update<T>(&self, actor: &str, mut change: impl FnMut(&mut Ledger) -> Result<T, Error>) -> Result<(T, Revision), Error> {
+        for _ in 0..MAX_ATTEMPTS {
+            let view = self.catalog(Freshness::Linearizable).await?.durable;
+            let before = Ledger::read(&view)?;
+            let mut ledger = before.clone();
+            let result = change(&mut ledger)?;
+            if ledger == before {
+                return Ok((result, view.revision()));
+            }
+            let id = RequestId(uuid::Uuid::new_v4().as_u128());
+            let mut set = Changeset::atomic(id, Timestamp::now(), vec![ledger.write(&view)?]);
+            set.actor = actor.to_owned();
+            let applied = Backend::propose(&self.plane, set).await;
+            let applied = applied.map_err(|why| ursa_rest::propose_error(&why, id))?;
+            if applied.rejected.is_none() {
+                return Ok((result, applied.revision));
+            }
+        }
+        Err(Error::try_later("the alarms change too quickly"))
+    }
+
+    fn receiver_names(&self) -> Vec<&str> {
+        self.receivers.iter().map(|receiver| receiver.name.as_str()).collect()
+    }
+
+    /// Opens and resolves alarms, at each interval and at once after a rollback. Returns when the store shuts down.
+    async fn track(&self, cancel: &CancellationToken) {
+        let mut views = self.plane.store.subscribe_to(&[Kind::Config, Kind::Rollout]);
+        let mut ticker = heartbeat::every(self.interval, cancel);
+        let (mut leading, mut of_store) = (None, Tracker::new(self.settle));
+        let mut has_failed = false;
+        let has_work = |view: &View| !self.receivers.is_empty() || Ledger::is_stored(view);
+        while views.wait_for(has_work).await.is_ok() {
+            let rollback = problems::last_rollback(&self.plane.store.view());
+            let failure = self.pass(&mut leading).await.err();
+            match &failure {
+                Some(error) if has_failed => debug!(%error, "alarms still cannot be tracked"),
+                Some(error) => warn!(%error, "alarms cannot be tracked"),
+                None => {}
+            }
+            has_failed = failure.is_some();
+            let seen = Observation::of_store(self.node, failure.as_ref());
+            self.unstored.send_modify(|ledger| {
+                of_store.advance(ledger, &seen, Timestamp::now());
+                ledger.prune(&self.receiver_names(), Timestamp::now());
+            });
+            // A corrected rollout can replace a rolled back one before the next interval.
+            let rolled_back = async { views.wait_for(|view| problems::last_rollback(view) > rollback).await.is_ok() };
+            let goes_on = tokio::select! { ticked = ticker.tick() => ticked, is_open = rolled_back => is_open };
+            if !goes_on {
+                return;
+            }
+        }
+    }
+
+    /// Updates the ledger if this node leads. At another node, it only checks that there is a leader. `leading` has the tracker of a term.
+    async fn pass(&self, leading: &mut Option<(u64, Tracker)>) -> Result<(), Error> {
+        let catalog = self.catalog(Freshness::Linearizable).await?;
+        let Some((_, term)) = self.plane.lead().await else { return Ok(()) };
+        leading.take_if(|(known, _)| *known != term);
+        let (_, tracker) = leading.get_or_insert_with(|| (term, Tracker::new(self.settle)));
+        let has_receivers = !self.receivers.is_empty();
+        let seen = match has_receivers || Ledger::read(&catalog.durable)?.open().next().is_some() {
+            true => Some(self.observe(&catalog).await?),
+            false => None,
+        };
+        let advance = |ledger: &mut Ledger| {
+            match &seen {
+                Some(seen) if has_receivers => tracker.advance(ledger, seen, Timestamp::now()),
+                Some(seen) => tracker.follow(ledger, seen, Timestamp::now()),
+                None => {}
+            }
+            ledger.prune(&self.receiver_names(), Timestamp::now());
+            Ok(())
+        };
+        self.update(ACTOR, advance).await.map(drop)
+    }
+}

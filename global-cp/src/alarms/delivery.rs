@@ -1,0 +1,155 @@
+//! The task that brings one receiver up to date with the ledger. It has no queue: a receiver that was down gets each alarm's newest state.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
+
+use tracing::{debug, info, warn};
+use ursa_backend::Freshness;
+use ursa_model::{Kind, Timestamp};
+use ursa_runtime::{Backoff, CancellationToken, lease::Deadline};
+
+use super::{
+    ACTOR, Alarms,
+    ledger::{Ledger, Record},
+    receiver::Receiver,
+    settings::Format,
+};
+
+/// Minimum time between two requests. Slack allows a webhook one message a second.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Maximum time between two attempts to reach a receiver that fails.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// Alertmanager forgets its alerts when it restarts, so they are repeated at this interval.
+const REPEAT: Duration = Duration::from_secs(30);
+/// For how many milliseconds a resolved alert is still repeated, as Alertmanager expects of its clients.
+const REPEAT_RESOLVED: u64 = 5 * 60 * 1000;
+
+/// The state of the task for one receiver.
+pub(super) struct Delivery {
+    alarms: Arc<Alarms>,
+    receiver: Arc<Receiver>,
+    /// The versions that the receiver has accepted and the store lacks, by the id and the opening time of the alarm. They keep a message
+    /// from being repeated while the store takes no writes.
+    unrecorded: BTreeMap<(String, Timestamp), u32>,
+    /// Why the last request failed.
+    failure: Option<String>,
+    repeat: Deadline,
+}
+
+impl Delivery {
+    pub(super) fn new(alarms: Arc<Alarms>, receiver: Arc<Receiver>) -> Self {
+        Self {
+            alarms,
+            receiver,
+            unrecorded: BTreeMap::new(),
+            failure: None,
+            repeat: Deadline::after(Duration::ZERO),
+        }
+    }
+
+    /// Sends what is due after each change of the ledger and after each pass. Returns when the store shuts down.
+    pub(super) async fn run(mut self, cancel: &CancellationToken) {
+        let (mut views, mut passes) = (
+            self.alarms.plane.store.subscribe_to(&[Kind::Config]),
+            self.alarms.unstored.subscribe(),
+        );
+        let mut backoff = Backoff::new(PAUSE, MAX_BACKOFF);
+        loop {
+            let stored = self.ledger_if_leader().await;
+            let leads = stored.is_some();
+            let due = self.due(stored.unwrap_or_default());
+            self.send(&due).await;
+            self.record(leads).await;
+            if self.failure.is_none() {
+                backoff.reset();
+            } else if !backoff.wait(cancel).await {
+                return;
+            }
+            if !due.is_empty() {
+                Deadline::after(PAUSE).passed().await;
+            } else if tokio::select! { changed = views.changed() => changed, passed = passes.changed() => passed }.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Reads the ledger with a quorum, so that a deposed leader sends nothing.
+    async fn ledger_if_leader(&self) -> Option<Ledger> {
+        self.alarms.plane.lead().await?;
+        let catalog = self.alarms.catalog(Freshness::Linearizable).await.ok()?;
+        self.alarms.plane.lead().await?;
+        Ledger::read(&catalog.durable).ok()
+    }
+
+    /// Returns the alarms for the next request.
+    fn due(&self, mut ledger: Ledger) -> Vec<Record> {
+        ledger.records.extend(self.alarms.unstored.borrow().records.iter().cloned());
+        self.mark_sent(&mut ledger);
+        let (all, now) = (ledger.records.into_iter(), Timestamp::now());
+        let is_unsent = |record: &Record| !record.is_sent_to(&self.receiver.name);
+        let is_repeated = |record: &Record| record.ended.is_none_or(|ended| now.0 < ended.0 + REPEAT_RESOLVED);
+        let urgency = |record: &Record| (Reverse(record.description.severity), record.opened);
+        match self.receiver.format {
+            Format::Slack => Vec::from_iter(all.filter(is_unsent).min_by_key(urgency)),
+            Format::Alertmanager if !self.repeat.has_passed() && !all.as_slice().iter().any(is_unsent) => Vec::new(),
+            Format::Alertmanager => all.filter(|record| is_unsent(record) || is_repeated(record)).collect(),
+        }
+    }
+
+    async fn send(&mut self, due: &[Record]) {
+        if due.is_empty() {
+            self.failure = None;
+            return;
+        }
+        let (receiver, failure) = (self.receiver.name.as_str(), self.receiver.send(due).await.err());
+        match &failure {
+            Some(reason) if failure != self.failure => warn!(receiver, reason, "a notification did not arrive: trying again"),
+            Some(_) => {}
+            None => {
+                for record in due.iter().filter(|record| !record.is_sent_to(receiver)) {
+                    info!(
+                        receiver,
+                        alarm = record.id,
+                        resolved = record.ended.is_some(),
+                        "a notification was sent"
+                    );
+                    self.unrecorded.insert((record.id.clone(), record.opened), record.version);
+                }
+                self.repeat.renew(REPEAT);
+            }
+        }
+        self.failure = failure;
+    }
+
+    fn mark_sent(&self, ledger: &mut Ledger) {
+        for record in &mut ledger.records {
+            if let Some(version) = self.unrecorded.get(&(record.id.clone(), record.opened)) {
+                let sent = record.sent.entry(self.receiver.name.clone()).or_default();
+                *sent = (*sent).max(*version);
+            }
+        }
+    }
+
+    /// Stores what the receiver has accepted. The leader also stores whether the receiver fails, so that every node can show it.
+    async fn record(&mut self, leads: bool) {
+        if !leads && self.unrecorded.is_empty() {
+            return;
+        }
+        self.alarms.unstored.send_if_modified(|ledger| {
+            self.mark_sent(ledger);
+            false
+        });
+        let name = &self.receiver.name;
+        let change = |ledger: &mut Ledger| {
+            self.mark_sent(ledger);
+            if leads {
+                ledger.failures.remove(name);
+                ledger.failures.extend(self.failure.clone().map(|why| (name.clone(), why)));
+            }
+            Ok(())
+        };
+        match self.alarms.update(ACTOR, change).await {
+            Ok(_) => self.unrecorded.clear(),
+            Err(error) => debug!(receiver = name, %error, "the sent notifications cannot be recorded yet"),
+        }
+    }
+}

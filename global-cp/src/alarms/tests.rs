@@ -1,0 +1,248 @@
+//! Plays incidents against the tracker, and checks the messages that a chat would get.
+
+use std::time::Duration;
+
+use serde_json::json;
+use ursa_api::alarms::{Acknowledgement, Severity, State};
+use ursa_diagnosis::{
+    Finding, Verdict,
+    check::{Check, ZoneChecks},
+    incident::{Blame, Incident},
+};
+use ursa_model::Timestamp;
+use ursa_traffic::{Callee, Edge, detector::Kind};
+
+use super::{
+    ledger::{Ledger, MAX_OPEN},
+    messages,
+    problems::{self, Observation, Problem, ROLLBACK, Source, Subject, Trigger},
+    tracker::Tracker,
+};
+
+const SETTLE: Duration = Duration::from_secs(60);
+const NOTHING: [&str; 0] = [];
+
+struct Chat {
+    tracker: Tracker,
+    ledger: Ledger,
+    now: Timestamp,
+    is_down: bool,
+}
+
+impl Chat {
+    fn new() -> Self {
+        Self {
+            tracker: Tracker::new(SETTLE),
+            ledger: Ledger::default(),
+            now: Timestamp(1_800_000_000_000),
+            is_down: false,
+        }
+    }
+
+    /// Makes a pass every ten seconds, and returns the first line of each message.
+    fn during(&mut self, seconds: u64, seen: &Observation) -> Vec<String> {
+        let mut lines = Vec::new();
+        for _ in 0..seconds / 10 {
+            self.now.0 += 10_000;
+            self.tracker.advance(&mut self.ledger, seen, self.now);
+            self.ledger.prune(&["chat"], self.now);
+            for record in self
+                .ledger
+                .records
+                .iter_mut()
+                .filter(|one| !self.is_down && !one.is_sent_to("chat"))
+            {
+                let is_known = record.sent.insert("chat".to_owned(), record.version).is_some();
+                let message = messages::slack(record, is_known, "");
+                lines.extend(message.map(|message| message["text"].as_str().unwrap().lines().next().unwrap().to_owned()));
+            }
+        }
+        lines
+    }
+
+    fn change_leader(&mut self) {
+        self.tracker = Tracker::new(SETTLE);
+        self.ledger = serde_json::from_str(&serde_json::to_string(&self.ledger).unwrap()).unwrap();
+    }
+}
+
+fn service(name: &str) -> Callee {
+    let (name, namespace) = name.split_once('.').unwrap_or((name, ""));
+    serde_json::from_value(json!({"type": "MeshService", "zone": "west", "namespace": namespace, "name": name})).unwrap()
+}
+
+fn fails(name: &str) -> Incident {
+    let incident = json!({
+        "mesh": "default", "service": service(name), "what": Kind::Failed, "certain": true, "callers": [], "callerCount": 1,
+        "callsPerSecond": 1.0, "share": 1.0, "usualShare": 0.0, "since": "", "summary": name, "blame": "application",
+    });
+    let (mut incident, mut edge): (Incident, _) = (serde_json::from_value(incident).unwrap(), Edge::default());
+    edge.from.zone = "east".to_owned();
+    incident.alarm.edges.push(edge);
+    incident
+}
+
+fn follows(name: &str, root: &str) -> Incident {
+    let mut incident = fails(name);
+    (incident.blame, incident.root) = (Blame::Dependency, Some(service(root)));
+    incident
+}
+
+fn ingress(names: &[&str]) -> Incident {
+    let mut incident = fails("ingress");
+    (incident.blame, incident.services) = (Blame::Ingress, names.iter().map(|name| service(name)).collect());
+    incident
+}
+
+fn observed(problems: Vec<Problem>) -> Observation {
+    Observation {
+        problems,
+        ..Observation::default()
+    }
+}
+
+fn calls(incidents: &[Incident]) -> Observation {
+    observed(problems::of_calls(incidents, &[]))
+}
+
+fn warning(topic: &str, name: &str) -> Problem {
+    Problem::new(topic, Severity::Warning, Subject::of(&[name]), name, "")
+}
+
+#[test]
+fn an_incident_is_one_message_while_its_diagnosis_and_the_leader_change() {
+    let mut chat = Chat::new();
+    assert_eq!(chat.during(10, &calls(&[fails("checkout")])), ["Critical: checkout"]);
+    let chain = calls(&[fails("pay"), follows("checkout", "pay"), follows("web", "pay")]);
+    assert_eq!(chat.during(300, &chain), NOTHING);
+    let before = chat.ledger.clone();
+    chat.change_leader();
+    assert_eq!(chat.during(30, &calls(&[])), NOTHING, "a short gap is no end");
+    assert_eq!(chat.during(300, &chain), NOTHING);
+    assert_eq!(chat.ledger, before, "a steady incident causes no write");
+    assert_eq!(chat.during(100, &calls(&[fails("checkout"), fails("web")])), NOTHING);
+    assert_eq!(chat.during(70, &calls(&[])), ["Resolved: checkout"]);
+    assert_eq!(chat.during(3600, &calls(&[])), NOTHING);
+    assert_eq!(chat.ledger, Ledger::default());
+}
+
+#[test]
+fn an_open_alarm_hides_no_other_incident() {
+    let mut chat = Chat::new();
+    let mut all = vec![fails("pay.a"), follows("checkout", "pay.a")];
+    assert_eq!(chat.during(100, &calls(&all)), ["Critical: pay.a"]);
+    all[1] = fails("pay.b");
+    assert_eq!(chat.during(100, &calls(&all)), ["Critical: pay.b"], "another namespace");
+    all.push(fails("checkout"));
+    assert_eq!(chat.during(100, &calls(&all)), ["Critical: checkout"], "it had recovered");
+    let zone = calls(&[ingress(&["pay.a", "pay.b", "checkout", "db"]), follows("web", "db")]);
+    assert_eq!(chat.during(100, &zone), ["Critical: ingress"]);
+}
+
+#[test]
+fn slow_calls_that_begin_to_fail_are_sent_again_and_not_resolved() {
+    let (mut chat, mut slow) = (Chat::new(), fails("pay"));
+    slow.alarm.what = Kind::Slow;
+    assert_eq!(chat.during(10, &calls(&[slow])), ["Warning: pay"]);
+    assert_eq!(chat.during(300, &calls(&[fails("pay")])), ["Critical: pay"]);
+    assert_eq!(chat.during(70, &calls(&[])), ["Resolved: pay"; 2]);
+}
+
+#[test]
+fn a_notice_and_a_recovery_open_no_alarm() {
+    let (mut notice, mut recovering) = (fails("pay"), fails("db"));
+    (notice.alarm.certain, recovering.alarm.recovering) = (false, Some(5));
+    assert_eq!(Chat::new().during(300, &calls(&[notice, recovering])), NOTHING);
+}
+
+#[test]
+fn a_silent_zone_resolves_nothing() {
+    let (mut chat, mut seen) = (Chat::new(), calls(&[]));
+    chat.during(10, &calls(&[fails("pay")]));
+    seen.unavailable = [Source::Calls("east".to_owned())].into();
+    assert_eq!(chat.during(600, &seen), NOTHING);
+    assert_eq!(chat.ledger.records[0].state(&seen), State::Unknown);
+    seen.unavailable = [Source::Calls("north".to_owned()), Source::Checks("east".to_owned())].into();
+    assert_eq!(chat.during(70, &seen), ["Resolved: pay"]);
+}
+
+#[test]
+fn a_check_must_fail_for_the_settle_time_and_each_zones_disk_is_its_own_alarm() {
+    let failed = |name: &str| Vec::from_iter(Check::all(name, vec![Finding::new(Verdict::Failed, name, "")]));
+    let zone = |zone: &&str| ZoneChecks {
+        zone: (*zone).to_owned(),
+        of_mesh: [failed("identities"), failed("calls")].concat(),
+        own: failed("disk"),
+        held: None,
+        production: Vec::new(),
+    };
+    let seen = |zones: &[&str]| observed(problems::of_checks(&failed("identities"), &Vec::from_iter(zones.iter().map(zone))));
+    let mut chat = Chat::new();
+    assert_eq!(chat.during(50, &seen(&["east"])), NOTHING);
+    assert_eq!(chat.during(50, &seen(&[])), ["Critical: identities"]);
+    assert_eq!(chat.during(50, &seen(&["east"])), NOTHING);
+    assert_eq!(chat.during(50, &seen(&["east", "west"])), ["Critical: In zone east: disk"]);
+    assert_eq!(chat.during(50, &seen(&["east", "west"])), ["Critical: In zone west: disk"]);
+}
+
+#[test]
+fn a_receiver_that_was_down_learns_what_it_missed() {
+    let (mut chat, mut seen) = (Chat::new(), calls(&[fails("pay")]));
+    let mut rollback = warning(ROLLBACK, "rolled back");
+    rollback.trigger = Trigger::AtOnce;
+    seen.problems.push(rollback);
+    chat.is_down = true;
+    chat.during(10, &seen);
+    chat.during(7200, &calls(&[]));
+    chat.is_down = false;
+    let missed = chat.during(10, &calls(&[]));
+    assert_eq!(missed, ["Resolved before it could be sent: pay", "Warning: rolled back"]);
+    assert_eq!(chat.during(10, &seen), ["Critical: pay", "Warning: rolled back"]);
+    assert_eq!(chat.during(70, &calls(&[])), ["Resolved: pay"], "a rollback has no end");
+}
+
+#[test]
+fn a_flood_of_warnings_is_bounded_and_keeps_no_critical_alarm_out() {
+    let mut chat = Chat::new();
+    let mut seen = observed((0..2000).map(|number| warning("Proxies", &format!("w{number}"))).collect());
+    let sent = chat.during(150, &seen);
+    assert_eq!(sent.len(), MAX_OPEN + 1);
+    assert!(sent[MAX_OPEN].starts_with("Warning: More than 50 alarms"), "{sent:?}");
+    let (listed, unlisted) = chat.ledger.list(&seen, chat.now);
+    assert_eq!((listed.len(), unlisted), (1000, 1001));
+    seen.problems.extend(calls(&[fails("pay")]).problems);
+    assert_eq!(chat.during(10, &seen), ["Critical: pay"]);
+}
+
+#[test]
+fn an_acknowledgement_is_sent_once_and_ends_with_its_incident() {
+    let (mut chat, seen) = (Chat::new(), calls(&[fails("pay")]));
+    let listed = chat.ledger.list(&seen, chat.now).0;
+    chat.during(10, &seen);
+    assert_eq!(chat.ledger.records[0].id, listed[0].id);
+    for wanted in [&["Acknowledged: pay"][..], &[]] {
+        let at = chat.now.rfc3339();
+        chat.ledger.records[0].acknowledge(Some(Acknowledgement { at, ..Default::default() }));
+        assert_eq!(chat.during(10, &seen), wanted);
+    }
+    chat.during(70, &calls(&[]));
+    assert_eq!(chat.during(10, &seen), ["Critical: pay"]);
+    let again = &chat.ledger.records[1];
+    assert!(again.acknowledged.is_none() && again.id != listed[0].id);
+}
+
+#[test]
+fn markup_and_control_characters_and_60_kib_stay_text() {
+    let text = "/<!channel> @here [bank](http://a) \u{1b}[2J\r\n\u{202e}&".repeat(1500);
+    let mut problem = Problem::new("Calls", Severity::Critical, Subject(1), &text, &text);
+    problem.description.reason = text;
+    let record = Ledger::default().record_of(&problem, Timestamp(1));
+    let message = messages::slack(&record, false, "https://ursa/gui/").unwrap();
+    let (block, fallback) = (&message["blocks"][0]["text"], message["text"].as_str().unwrap());
+    let shown = block["text"].as_str().unwrap();
+    assert!(block["type"] == "plain_text" && shown.chars().count() < 3000 && shown.lines().count() == 3);
+    assert!(shown.starts_with(r"Critical: /<!channel> @here [bank](http://a) \u{1b}[2J\r\n\u{202e}&"));
+    for markup in ["<", ">", "@here", "](", "\u{1b}", "\r", "\u{202e}"] {
+        assert!(!fallback.contains(markup), "{markup:?} in {fallback}");
+    }
+}

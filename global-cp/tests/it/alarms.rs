@@ -1,0 +1,183 @@
+//! Tests notifications of real nodes, with a real Alertmanager, a webhook in Slack's place, and a receiver that hangs.
+
+use std::process::Stdio;
+
+use serde_json::{Value, json};
+use tokio::process::{Child, Command};
+use ursa_test_kit::{wait, webhook::Webhook};
+
+use crate::nodes::{Cluster, init};
+
+const LINK: &str = "https://ursa.example.com/gui/#/alarms/";
+
+fn configure(cluster: &Cluster, receivers: &Value) {
+    let settings = json!({"interval": "1s", "settle": "2s", "external_url": "https://ursa.example.com", "receivers": receivers});
+    for n in 1..=cluster.size {
+        let file = cluster.path(&format!("node{n}.yaml"));
+        std::fs::write(
+            &file,
+            format!("{}notifications: {settings}\n", std::fs::read_to_string(&file).unwrap()),
+        )
+        .unwrap();
+    }
+}
+
+/// Starts an Alertmanager that passes the alerts about zones on to `pager`. Skips the test if it is not installed.
+fn alertmanager(cluster: &Cluster, address: &str, pager: &Webhook) -> Option<Child> {
+    let of_zones = json!({"receiver": "pager", "matchers": ["alertname=UrsaAlarmZone"]});
+    let config = json!({
+        "route": {"receiver": "nobody", "group_by": ["alarm"], "group_wait": "0s", "group_interval": "1s", "routes": [of_zones]},
+        "receivers": [{"name": "nobody"}, {"name": "pager", "webhook_configs": [{"url": pager.url}]}],
+    });
+    let (file, data) = (cluster.path("alertmanager.yaml"), cluster.path("alertmanager"));
+    std::fs::write(&file, config.to_string()).unwrap();
+    let mut command = Command::new("prometheus-alertmanager");
+    command.args([
+        "--config.file",
+        &file,
+        "--storage.path",
+        &data,
+        "--web.listen-address",
+        address,
+        "--cluster.listen-address=",
+    ]);
+    let child = command.stdin(Stdio::null()).kill_on_drop(true).spawn().ok();
+    if child.is_none() {
+        ursa_test_kit::skip("it needs Alertmanager: apt-get install prometheus-alertmanager");
+    }
+    child
+}
+
+/// Repeats a request until it succeeds, because the nodes may be electing a leader.
+async fn send(cluster: &Cluster, n: u8, method: &str, path: &str, body: Option<Value>) -> Value {
+    let succeeded = |answer: &Option<(u16, Value)>| matches!(answer, Some((200 | 201, _)));
+    let answer = wait::for_state(path, async || cluster.call(n, method, path, body.as_ref()).await, succeeded).await;
+    answer.unwrap().1
+}
+
+/// Waits until the list of alarms at node `n` satisfies `accept`, and returns that list.
+async fn listed(cluster: &Cluster, n: u8, what: &str, accept: impl FnMut(&Value) -> bool) -> Value {
+    wait::for_state(what, async || send(cluster, n, "GET", "/alarms", None).await, accept).await
+}
+
+/// Creates a zone that never connects, so that a check fails.
+async fn add_zone(cluster: &Cluster) {
+    send(
+        cluster,
+        1,
+        "PUT",
+        "/zones/north",
+        Some(json!({"type": "Zone", "name": "north", "enabled": true})),
+    )
+    .await;
+}
+
+fn of_zone(list: &Value) -> &Value {
+    let found = list["items"].as_array().unwrap().iter().find(|alarm| alarm["topic"] == "Zone");
+    found.unwrap_or(&Value::Null)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_incident_is_one_message_over_a_change_of_leader_and_beside_a_receiver_that_hangs() {
+    init();
+    let mut cluster = Cluster::prepare(3);
+    let (chat, pager, address) = (Webhook::start().await, Webhook::start().await, format!("{}:9093", cluster.ip(1)));
+    let Some(_alertmanager) = alertmanager(&cluster, &address, &pager) else {
+        return;
+    };
+    let hung = std::net::TcpListener::bind((cluster.ip(1), 0)).unwrap();
+    let receivers = json!({
+        "a-hung": {"type": "slack", "url": format!("http://{}/hush", hung.local_addr().unwrap())},
+        "chat": {"type": "slack", "url": chat.url},
+        "pager": {"type": "alertmanager", "url": format!("http://{address}")},
+    });
+    configure(&cluster, &receivers);
+    let leader = cluster.start_all().await;
+    add_zone(&cluster).await;
+    let list = listed(&cluster, 1, "two receivers have it", |list| {
+        of_zone(list)["notified"] == json!(["chat", "pager"])
+    })
+    .await;
+    let id = of_zone(&list)["id"].as_str().unwrap();
+    let first = chat.wait_for("Critical: Zone north is not connected").await;
+    assert!(
+        first.contains("What to do: Start its control plane") && first.ends_with(&format!("{LINK}{id}")),
+        "{first}"
+    );
+    let alert = wait::until("Alertmanager pages", async || pager.documents().pop()).await["alerts"][0].take();
+    assert_eq!(
+        alert["labels"],
+        json!({"alertname": "UrsaAlarmZone", "alarm": id, "severity": "critical", "zone": "north"})
+    );
+    assert_eq!(alert["generatorURL"], format!("{LINK}{id}"));
+
+    cluster.kill(leader);
+    let [stays, other] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    chat.wait_for(&format!("Warning: Node {leader} of the global control plane has a problem"))
+        .await;
+    for n in [stays, other] {
+        send(
+            &cluster,
+            n,
+            "POST",
+            &format!("/alarms/{id}/_acknowledge"),
+            Some(json!({"comment": "<!channel> mine"})),
+        )
+        .await;
+    }
+    chat.wait_for("mesh-system:admin takes care of it: &lt;!channel&gt; mine").await;
+    assert!(cluster.log(stays).contains(&format!("acknowledge alarm {id}")), "it is audited");
+    send(&cluster, stays, "DELETE", "/zones/north", None).await;
+    chat.wait_for("Resolved: Zone north").await;
+    let statuses = async || Vec::from_iter(pager.documents().into_iter().map(|mut page| page["status"].take()));
+    wait::for_state("Alertmanager resolves it", statuses, |all| *all == ["firing", "resolved"]).await;
+
+    listed(&cluster, other, "the hung receiver is named", |list| {
+        list["receivers"][0]["problem"].is_string()
+    })
+    .await;
+    let mut shown = cluster.log(stays) + &cluster.log(other);
+    for path in ["/_health", "/config"] {
+        shown += &send(&cluster, stays, "GET", path, None).await.to_string();
+    }
+    assert!(shown.contains("Notifications do not reach a-hung: it does not answer") && !shown.contains("hush"));
+
+    cluster.kill(other);
+    let alone = format!("Node {stays} of the global control plane cannot use its store");
+    chat.wait_for(&format!("Critical: {alone}")).await;
+    cluster.start(other);
+    chat.wait_for(&format!("Resolved: {alone}")).await;
+    let texts = chat.texts_with("Zone north");
+    let titles = Vec::from_iter(texts.iter().filter_map(|text| text.split(':').next()));
+    assert_eq!(titles, ["Critical", "Acknowledged", "Resolved"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_receiver_only_an_acknowledgement_is_stored_and_it_outlives_a_restart() {
+    init();
+    let mut cluster = Cluster::prepare(1);
+    configure(&cluster, &json!({}));
+    cluster.start_all().await;
+    add_zone(&cluster).await;
+    let history = cluster.get(1, "/_history").await["items"].take();
+    let list = cluster.get(1, "/alarms").await;
+    let path = format!("/alarms/{}/_acknowledge", of_zone(&list)["id"].as_str().unwrap());
+    let status = async |cluster: &Cluster, path: &str, body: Value| cluster.call(1, "POST", path, Some(&body)).await.unwrap().0;
+    assert_eq!(status(&cluster, "/alarms/0/_acknowledge", json!({})).await, 404);
+    assert_eq!(status(&cluster, &path, json!({"comment": "ä".repeat(301)})).await, 400);
+    assert_eq!(status(&cluster, &path, json!({"comment": "ä".repeat(300)})).await, 200);
+    assert_eq!(
+        cluster.get(1, "/_history").await["items"],
+        history,
+        "an alarm is no change of the mesh"
+    );
+    cluster.kill(1);
+    cluster.start_all().await;
+    assert_eq!(
+        of_zone(&cluster.get(1, "/alarms").await)["acknowledged"]["comment"],
+        "ä".repeat(300)
+    );
+    send(&cluster, 1, "DELETE", "/zones/north", None).await;
+    listed(&cluster, 1, "it is resolved", |list| of_zone(list)["state"] == "resolved").await;
+    assert_eq!(status(&cluster, &path, json!({})).await, 409);
+}

@@ -1,0 +1,126 @@
+//! The alarms of the global control plane, for the person on call: `GET /alarms` and the routes below it.
+use serde::{Deserialize, Serialize};
+use ursa_traffic::picture::Missing;
+
+/// The name of the Config in which the global control plane records its alarms.
+pub const RECORD: &str = "ursa-alarms";
+
+/// The response of `GET /alarms`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct AlarmList {
+    /// The open alarms, the most urgent first, and then the recently resolved ones.
+    pub items: Vec<Alarm>,
+    /// Number of further problems that the list leaves out.
+    pub unlisted: usize,
+    /// The zones whose calls or checks are not known. They may have further problems.
+    pub missing: Vec<Missing>,
+    pub receivers: Vec<ReceiverState>,
+}
+
+/// One incident: bad calls, a failed check or a rollback.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "OnCallAlarm")]
+pub struct Alarm {
+    /// Identifies the alarm until it is resolved.
+    pub id: String,
+    pub state: State,
+    #[serde(flatten)]
+    pub description: Description,
+    /// When the problem began, in RFC 3339, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<String>,
+    /// When the problem ended, in RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<Acknowledgement>,
+    /// The receivers that have accepted a notification about the alarm.
+    pub notified: Vec<String>,
+}
+
+/// What is wrong, where, and why.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct Description {
+    /// The kind of problem: `Calls`, `Zone`, `Proxies`, `Node`, `Check`, `Rollback`, `Store`, `TooMany` or `Test`.
+    pub topic: String,
+    pub severity: Severity,
+    pub summary: String,
+    /// The cause. Empty if the summary says all that is known.
+    pub reason: String,
+    pub advice: String,
+    /// The affected mesh. Like `zone`, `namespace` and `service`, it is empty if the problem is not confined to one.
+    pub mesh: String,
+    pub zone: String,
+    pub namespace: String,
+    /// The affected service or workload.
+    pub service: String,
+    /// The path segments of the GUI's page with the details.
+    pub page: Vec<String>,
+}
+
+/// How urgent an alarm is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "AlarmSeverity")]
+pub enum Severity {
+    Warning,
+    #[default]
+    #[serde(other)]
+    Critical,
+}
+
+impl Severity {
+    /// Returns the severity's name, as it appears in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// Whether the problem of an alarm lasts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "AlarmState")]
+pub enum State {
+    Firing,
+    /// The problem is gone, but not yet for long enough.
+    Recovering,
+    Resolved,
+    /// The zone or node that reported the problem does not respond.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// Says that a user takes care of an alarm.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct Acknowledgement {
+    /// The user's name. Like the comment, it is empty for a reader without a token.
+    pub by: String,
+    /// The time, in RFC 3339.
+    pub at: String,
+    pub comment: String,
+}
+
+/// A receiver of notifications.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct ReceiverState {
+    pub name: String,
+    /// Why the last notification did not arrive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+/// The response of `POST /alarms/_test`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct NotificationTest {
+    pub receivers: Vec<ReceiverState>,
+}
