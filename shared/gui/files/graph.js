@@ -35,6 +35,7 @@ function markChains(alarms, nodeOf) {
   alarms.forEach((alarm) => servicesOf(alarm).forEach((service) => {
     const node = nodeOf(alarm.mesh, service);
     node.alarm ??= kindOf([alarm]);
+    node.isSlow ||= alarm.what === 'slow';
     // A notice is not certain, so it names no root cause on the map.
     if (!alarm.certain) return;
     if (alarm.root) Object.assign(node, { role: 'consequence', chain: idOf(alarm.mesh, alarm.root) });

@@ -1,20 +1,17 @@
-// Places the zones, nodes and arrows of the map with dagre. Only the page Map loads this file.
+// Places the zones, nodes and arrows of the map from left to right, with dagre. Only the page Map loads this file.
 import { Graph, layout } from './dagre.js';
 
 /** The room that the label of an arrow needs. */
 const LABEL = { width: 84, height: 28, labelpos: 'c' };
-
-/** The layout settings for each direction. `along` is the axis in the direction of the calls, and `length` names a node's size on that axis. */
-const SIDEWAYS = { along: 'x', across: 'y', length: 'width', spacing: { rankdir: 'LR', nodesep: 30, ranksep: 52, edgesep: 12 } };
-const UPRIGHT = { along: 'y', across: 'x', length: 'height', spacing: { rankdir: 'TB', nodesep: 10, ranksep: 46, edgesep: 6 } };
+const SPACING = { rankdir: 'LR', nodesep: 30, ranksep: 52, edgesep: 12, marginx: 6, marginy: 6 };
 
 const boxOf = ({ x, y, width, height }) => ({ x: x - width / 2, y: y - height / 2, width, height });
 const zonesOf = (nodes) => [...new Set(nodes.map(({ zone }) => zone).filter(Boolean))];
 
 /** Runs dagre. `span` returns the minimum number of layers that an arrow advances. */
-function arrange({ nodes, arrows }, { spacing }, span = () => 1) {
+function arrange({ nodes, arrows }, span = () => 1) {
   const graph = new Graph({ compound: true });
-  graph.setGraph({ ...spacing, marginx: 6, marginy: 6 });
+  graph.setGraph({ ...SPACING });
   zonesOf(nodes).forEach((zone) => graph.setNode(`zone ${zone}`, {}));
   nodes.forEach(({ id, zone, width, height }) => {
     graph.setNode(id, { width, height });
@@ -25,18 +22,18 @@ function arrange({ nodes, arrows }, { spacing }, span = () => 1) {
   return graph;
 }
 
-/** Returns a map from each layer's position to the length of its longest node. */
-function layersOf(graph, nodes, { along, length }) {
-  const layers = Map.groupBy(nodes.map(({ id }) => graph.node(id)), (box) => Math.round(box[along]));
-  return new Map([...layers].map(([position, boxes]) => [position, Math.max(...boxes.map((box) => box[length]))]));
+/** Returns a map from each layer's position to the width of its widest node. */
+function layersOf(graph, nodes) {
+  const layers = Map.groupBy(nodes.map(({ id }) => graph.node(id)), (box) => Math.round(box.x));
+  return new Map([...layers].map(([position, boxes]) => [position, Math.max(...boxes.map((box) => box.width))]));
 }
 
 /**
  * Returns a `span` for `arrange` that puts a called zone after the whole zone that calls it, and not beside it. `graph` is the result of a first layout pass.
  */
-function zoneAfterZone(graph, { nodes, arrows }, axes) {
-  const positions = [...layersOf(graph, nodes, axes).keys()].toSorted((a, b) => a - b);
-  const layerOf = (id) => positions.indexOf(Math.round(graph.node(id)[axes.along]));
+function zoneAfterZone(graph, { nodes, arrows }) {
+  const positions = [...layersOf(graph, nodes).keys()].toSorted((a, b) => a - b);
+  const layerOf = (id) => positions.indexOf(Math.round(graph.node(id).x));
   const zones = new Map(nodes.map(({ id, zone }) => [id, zone]));
   const between = (a, b) => arrows.filter(({ from, to }) => zones.get(from) === a && zones.get(to) === b).length;
   return ({ from, to }) => {
@@ -47,45 +44,43 @@ function zoneAfterZone(graph, { nodes, arrows }, axes) {
 }
 
 /** Returns the SVG path of an arrow. It runs straight through each layer and bends only between layers, so it crosses no node. */
-function pathOf(source, target, points, layers, { along, across, length }) {
-  const sign = Math.sign(target[along] - source[along]);
-  const side = (point, size) => [point[along] + (sign * size) / 2, point[across]];
-  const layer = (point) => layers.get(Math.round(point[along])) ?? 0;
+function pathOf(source, target, points, layers) {
+  const sign = Math.sign(target.x - source.x);
+  const side = (point, size) => [point.x + (sign * size) / 2, point.y];
+  const layer = (point) => layers.get(Math.round(point.x)) ?? 0;
   const stops = [
-    side(source, source[length]), side(source, layer(source)),
+    side(source, source.width), side(source, layer(source)),
     ...points.slice(1, -1).flatMap((point) => [side(point, -layer(point)), side(point, layer(point))]),
     // Make the last segment straight, so that the arrowhead points at the node.
-    side(target, -layer(target) - 20), side(target, -target[length]),
+    side(target, -layer(target) - 20), side(target, -target.width),
   ];
-  const text = (...pair) => (along === 'x' ? pair : pair.toReversed()).map((value) => value.toFixed(1)).join(' ');
+  const text = (...pair) => pair.map((value) => value.toFixed(1)).join(' ');
   const bend = ([a, b], [c, d]) => (b === d ? `L${text(c, d)}` : `C${text((a + c) / 2, b)} ${text((a + c) / 2, d)} ${text(c, d)}`);
   return `M${text(...stops[0])}${stops.slice(1).map((stop, at) => bend(stops[at], stop)).join('')}`;
 }
 
 /** Returns the SVG path of a service that calls itself: a loop from the node to the label and back. */
-function loopOf(node, label, { along }) {
-  if (along === 'x') return `M${node.x + 16} ${node.y + node.height / 2}V${label.y}H${node.x - 16}V${node.y + node.height / 2}`;
-  return `M${node.x + node.width / 2} ${node.y + 16}H${label.x}V${node.y - 16}H${node.x + node.width / 2}`;
+function loopOf(node, label) {
+  return `M${node.x + 16} ${node.y + node.height / 2}V${label.y}H${node.x - 16}V${node.y + node.height / 2}`;
 }
 
 /**
- * Lays out a graph. `shape` has `nodes` (`{id, zone, width, height}`), `arrows` (`{id, from, to}`) and `isUpright`, which makes calls go from top to bottom.
+ * Lays out a graph. `shape` has `nodes` (`{id, zone, width, height}`) and `arrows` (`{id, from, to}`).
  *
  * `room` has the `width` and `height` that the result should fit. Returns the result's `width` and `height`, the boxes of `zones` and `nodes`, and the path
  * and label position of `arrows`.
  */
 export function place(shape, room) {
-  const { nodes, arrows, isUpright } = shape;
-  const axes = isUpright ? UPRIGHT : SIDEWAYS;
-  const compact = arrange(shape, axes);
-  const stretched = arrange(shape, axes, zoneAfterZone(compact, shape, axes));
+  const { nodes, arrows } = shape;
+  const compact = arrange(shape);
+  const stretched = arrange(shape, zoneAfterZone(compact, shape));
   const fit = (one) => Math.min(1, room.width / one.graph().width, room.height / one.graph().height);
   // Prefer the stretched layout even if it must be scaled down a little more, because it shows arrows between zones more clearly.
   const graph = fit(stretched) >= 0.9 * fit(compact) ? stretched : compact;
-  const layers = layersOf(graph, nodes, axes);
+  const layers = layersOf(graph, nodes);
   const lineOf = ({ from, to }) => {
     const { points, x, y } = graph.edge(from, to);
-    return { x, y, path: from === to ? loopOf(graph.node(from), { x, y }, axes) : pathOf(graph.node(from), graph.node(to), points, layers, axes) };
+    return { x, y, path: from === to ? loopOf(graph.node(from), { x, y }) : pathOf(graph.node(from), graph.node(to), points, layers) };
   };
   const { width, height } = graph.graph();
   return {

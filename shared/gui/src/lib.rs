@@ -16,6 +16,7 @@ pub const FILES: &[(&str, &[u8])] = files![
     "catalog.js",
     "cause.js",
     "chart.js",
+    "column.js",
     "conditions.js",
     "dagre.js",
     "difference.js",
@@ -62,6 +63,7 @@ pub const FILES: &[(&str, &[u8])] = files![
     "why.js",
     "yaml.js",
     "zones.js",
+    "zoom.js",
 ];
 
 #[cfg(test)]

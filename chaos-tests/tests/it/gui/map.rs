@@ -94,6 +94,7 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
         tab.screenshot(Path::new(&file), "light").await?;
     }
     tab.check_layout(&pictures, "map-outage").await?;
+    fits_a_phone_and_zooms(&tab).await?;
     anyhow::ensure!(
         ursa_harness::mesh::final_checks::at_rest(&mut demo).await,
         "{:?}",
@@ -116,6 +117,21 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     tab.returns(fields, &json!(["checkout", "pay"])).await?;
     tab.check_layout(&pictures, "why-outage").await?;
     acknowledge(&tab, &pictures).await
+}
+
+/// Checks that the map needs neither smaller text nor more than 400 pixels, and that the buttons zoom it.
+async fn fits_a_phone_and_zooms(tab: &Tab) -> anyhow::Result<()> {
+    let is_readable_and_fits = "const frame = document.querySelector('.map');
+         return [frame.querySelector('svg').getScreenCTM().a >= 0.95, frame.scrollWidth <= frame.clientWidth]";
+    tab.resize(400, 1400).await?;
+    tab.returns(is_readable_and_fits, &json!([true, true])).await?;
+    for _ in 0..2 {
+        tab.click("//button[@aria-label='Zoom in']").await?;
+    }
+    tab.returns(is_readable_and_fits, &json!([true, false])).await?;
+    tab.click("//button[.='Fit']").await?;
+    tab.returns(is_readable_and_fits, &json!([true, true])).await?;
+    tab.resize(1440, 1400).await
 }
 
 /// Acknowledges the outage on the page Alarms, with a comment that must stay text.
