@@ -38,7 +38,6 @@ use ursa_state::{Catalog, Changeset, RequestId, Revision, View};
 
 pub use self::settings::Notifications;
 use self::{delivery::Delivery, ledger::Ledger, problems::Observation, receiver::Receiver, tracker::Tracker};
-use crate::config::Config;
 
 /// Maximum number of attempts to change the ledger while others change it too.
 const MAX_ATTEMPTS: usize = 32;
@@ -57,19 +56,17 @@ struct Alarms {
     unstored: watch::Sender<Ledger>,
 }
 
-/// Starts the tasks that track and send alarms, and adds their routes and their check to the API.
-pub(crate) fn start(host: &Host, config: &Config) -> anyhow::Result<()> {
-    let settings = &config.notifications;
-    let gui = settings.gui_url(&config.tls.extra_sans, config.api.address);
+/// Starts the tasks that track and send alarms, and adds their routes and their check to the API. `gui` is the URL for links.
+pub(crate) fn start(host: &Host, node: u64, settings: &Notifications, gui: &str) -> anyhow::Result<()> {
     let mut receivers = Vec::new();
     for (name, receiver) in &settings.receivers {
-        let receiver = Receiver::new(name, receiver, &gui).with_context(|| format!("notifications.receivers.{name}"))?;
+        let receiver = Receiver::new(name, receiver, gui).with_context(|| format!("notifications.receivers.{name}"))?;
         receivers.push(Arc::new(receiver));
     }
     let alarms = Arc::new(Alarms {
         plane: host.plane.clone(),
         own_state: host.plane_source(),
-        node: config.node.id,
+        node,
         receivers,
         interval: settings.interval,
         settle: settings.settle,

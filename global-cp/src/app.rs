@@ -82,7 +82,8 @@ async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGu
     host.show_pending_deletions(kds.deletions());
     host.ask_zones(kds.zone_lines());
     host.supervise_rollouts();
-    alarms::start(host, config)?;
+    let links = config.notifications.gui_url(&config.tls.extra_sans, config.api.address);
+    alarms::start(host, config.node.id, &config.notifications, &links)?;
     let (plane, events) = (host.plane.clone(), host.events.clone());
     host.tasks.spawn("multi-zone-services", OnExit::Shutdown, |cancel| {
         multi_zone::run(plane, events, cancel)

@@ -79,7 +79,11 @@ impl Alarms {
             Some(Action::Ack { id, comment, access }) => {
                 post(access, &format!("{}/_acknowledge", part(id)), Some(&json!({"comment": comment})))?
             }
-            Some(Action::Unack { id, access }) => post(access, &format!("{}/_unacknowledge", part(id)), None)?,
+            Some(Action::Unack { id, access }) => {
+                let answer = post(access, &format!("{}/_unacknowledge", part(id)), None)?;
+                note("The alarm is no longer acknowledged.");
+                answer
+            }
         };
         print(&render(&typed(&answer)?, width(), Paint::stdout()))
     }
@@ -168,10 +172,11 @@ fn render(alarm: &Alarm, width: Option<usize>, paint: Paint) -> String {
         labelled(", in mesh ", if about.mesh == "default" { "" } else { &about.mesh }),
         ago(", began", alarm.since.as_ref()),
         ago(", ended", alarm.ended.as_ref()),
-        labelled(", sent to ", &alarm.notified.join(" and ")),
+        labelled(", sent to ", &alarm.notified.join(", ")),
     ];
     let mut out = format!("{}  {}{}\n", line(&alarm.id), paint.paint(colour, state), line(&facts.concat()));
-    let mut texts = vec![about.summary.clone(), about.reason.clone(), labelled("-> ", &about.advice)];
+    let mut texts = vec![about.summary.clone(), about.reason.clone()];
+    texts.extend(alarm.ended.is_none().then(|| labelled("-> ", &about.advice)));
     if let Some(one) = &alarm.acknowledged {
         texts.push(ago("Acknowledged", Some(&one.at)) + &labelled(" by ", &one.by) + &labelled(": ", &one.comment));
     }
@@ -198,7 +203,7 @@ mod tests {
         });
         assert_eq!(
             render(&typed(&alarm).unwrap(), None, Paint(false)),
-            "0a1b  critical, in mesh shop, sent to chat and pager\n  Calls to pay fail\n  /a\\u{1b}[2J b\n  -> Read its log\n"
+            "0a1b  critical, in mesh shop, sent to chat, pager\n  Calls to pay fail\n  /a\\u{1b}[2J b\n  -> Read its log\n"
         );
     }
 }

@@ -87,9 +87,14 @@ fn lines(record: &Record, is_known: bool) -> Option<Vec<String>> {
         "" | "default" => format!("{title}: {summary}"),
         mesh => format!("{title}: {summary} (mesh {mesh})"),
     }];
+    if let Some(ended) = record.ended.filter(|_| !is_event) {
+        let minutes = ended.0.saturating_sub(record.since.unwrap_or(record.opened).0).div_ceil(60_000);
+        lines.push(format!("This is over. It lasted about {} min.", minutes.max(1)));
+    }
     if !is_known {
         lines.extend((!reason.is_empty()).then(|| reason.clone()));
-        lines.extend((!advice.is_empty()).then(|| format!("What to do: {advice}")));
+        let needs_action = record.ended.is_none() || is_event;
+        lines.extend((needs_action && !advice.is_empty()).then(|| format!("What to do: {advice}")));
     }
     if let Some(acknowledged) = record.acknowledged.as_ref().filter(|_| record.ended.is_none()) {
         let colon = if acknowledged.comment.is_empty() { "" } else { ": " };

@@ -197,7 +197,8 @@ impl Observation {
         self.problems.extend(join_findings(failed));
         for member in own.cluster.iter().flat_map(|cluster| &cluster.members) {
             if !member.this_node && (!member.healthy || member.problem.is_some()) {
-                let summary = format!("Node {} of the global control plane has a problem", member.id);
+                let fault = if member.healthy { "has a problem" } else { "does not respond" };
+                let summary = format!("Node {} of the global control plane {fault}", member.id);
                 let root = Subject::of(&["node", &member.id.to_string()]);
                 let mut problem = Problem::new("Node", Severity::Warning, root, summary, "Start it, or see its log").at("", "", &["nodes"]);
                 problem.description.reason = format!("At {}: {}", member.address, member.fault().unwrap_or_default());
@@ -270,6 +271,10 @@ fn of_group(root: Subject, group: &[&Incident]) -> Option<Problem> {
             listed(affected.iter().map(ToString::to_string))
         ),
     };
+    // The root cause has no alarm of its own yet, but it is what the reader must look at.
+    if let Some(called) = &first.root {
+        problem.description.summary = format!("{called} causes an incident. {}", first.summary);
+    }
     problem.since = Timestamp::parse_rfc3339(&first.since);
     let is_acute = group.iter().any(|incident| incident.is_acute());
     problem.trigger = if is_acute { Trigger::AtOnce } else { Trigger::Never };

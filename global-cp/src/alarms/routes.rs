@@ -19,6 +19,8 @@ use super::{
 
 /// Maximum number of characters in the comment of an acknowledgement, and in the name of its user.
 const MAX_COMMENT: usize = 300;
+/// Completes the denial "cannot access …".
+const ACKNOWLEDGING: &str = "the acknowledgement of alarms, which needs a role";
 /// How long the alert of a test fires, in milliseconds. Alertmanager waits 30 s by default before it passes an alert on.
 const TEST_LASTS: u64 = 2 * 60 * 1000;
 
@@ -27,9 +29,10 @@ pub(super) fn routes(alarms: &Arc<Alarms>) -> Vec<Route> {
         /// Bad calls, failed checks and rollbacks, with one alarm for each incident
         GET "/alarms" => (alarms.clone(), list), Reader;
         /// Tell the others that you take care of an alarm
-        POST "/alarms/{id}/_acknowledge" => (alarms.clone(), acknowledge), AnyRole("alarms"), example: r#"{"comment": "restarting it"}"#;
+        POST "/alarms/{id}/_acknowledge" => (alarms.clone(), acknowledge), AnyRole(ACKNOWLEDGING),
+            example: r#"{"comment": "restarting it"}"#;
         /// Remove the acknowledgement of an alarm
-        POST "/alarms/{id}/_unacknowledge" => (alarms.clone(), unacknowledge), AnyRole("alarms");
+        POST "/alarms/{id}/_unacknowledge" => (alarms.clone(), unacknowledge), AnyRole(ACKNOWLEDGING);
         /// Send a test notification from this node to each receiver
         POST "/alarms/_test" => (alarms.clone(), test), Admin("the receivers of notifications");
     }

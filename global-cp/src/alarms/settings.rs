@@ -86,7 +86,7 @@ impl Notifications {
     }
 
     /// Returns the URL of the GUI. Without `external_url`, it is made from the certificate's first extra name, or from this node's address.
-    pub(super) fn gui_url(&self, names: &[String], api: SocketAddr) -> String {
+    pub(crate) fn gui_url(&self, names: &[String], api: SocketAddr) -> String {
         let base = match names.iter().find(|name| !name.contains(['*', ':'])) {
             _ if !self.external_url.is_empty() => self.external_url.trim().trim_end_matches('/').trim_end_matches("/gui").to_owned(),
             Some(name) => format!("https://{name}:{}", api.port()),

@@ -149,6 +149,14 @@ fn slow_calls_that_begin_to_fail_are_sent_again_and_not_resolved() {
 }
 
 #[test]
+fn a_message_begins_with_the_root_even_if_only_the_consequence_has_an_alarm() {
+    let (mut chat, consequence) = (Chat::new(), follows("checkout", "pay"));
+    let first = chat.during(100, &calls(std::slice::from_ref(&consequence)));
+    assert_eq!(first, ["Critical: pay in west causes an incident. checkout"]);
+    assert_eq!(chat.during(100, &calls(&[fails("pay"), consequence])), NOTHING);
+}
+
+#[test]
 fn a_notice_and_a_recovery_open_no_alarm() {
     let (mut notice, mut recovering) = (fails("pay"), fails("db"));
     (notice.alarm.certain, recovering.alarm.recovering) = (false, Some(5));

@@ -113,7 +113,7 @@ async fn an_incident_is_one_message_over_a_change_of_leader_and_beside_a_receive
 
     cluster.kill(leader);
     let [stays, other] = [leader % 3 + 1, (leader + 1) % 3 + 1];
-    chat.wait_for(&format!("Warning: Node {leader} of the global control plane has a problem"))
+    chat.wait_for(&format!("Warning: Node {leader} of the global control plane does not respond"))
         .await;
     for n in [stays, other] {
         send(

@@ -33,8 +33,8 @@ async fn a_chain_of_failures_is_one_message_and_a_rollback_is_another() {
     mesh.call(&["middle"], 1, 5).await;
 
     mesh.fail("last", 1, error);
-    let message = chat.wait_for("Critical: Calls to").await;
-    assert!(message.contains("last in west"), "the cause is missing: {message}");
+    let message = chat.wait_for(" in west fail").await;
+    assert!(message.starts_with("Critical: ") && message.contains("last in west"), "{message}");
     let id = message.rsplit('/').next().unwrap();
     let list = async || mesh.clouds.ursactl(&["alarms"]).await.unwrap().1;
     wait::for_state("the alarm names the consequence", list, |list| {
@@ -43,7 +43,7 @@ async fn a_chain_of_failures_is_one_message_and_a_rollback_is_another() {
     .await;
     let (done, shown) = mesh.clouds.ursactl(&["alarms", "ack", id, "--comment", "mine"]).await.unwrap();
     assert!(done && shown.contains("by mesh-system:admin: mine"), "{shown}");
-    chat.wait_for("Acknowledged: Calls to").await;
+    chat.wait_for("Acknowledged: ").await;
     mesh.servers["last"][0].iter().for_each(Server::recover);
 
     let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "http"}});
@@ -62,7 +62,7 @@ async fn a_chain_of_failures_is_one_message_and_a_rollback_is_another() {
 
     chat.wait_for(&message.lines().next().unwrap().replace("Critical", "Resolved"))
         .await;
-    for words in ["Critical: Calls to", "Rollout bad"] {
-        assert_eq!(chat.texts_with(words).len(), 1, "{:#?}", chat.texts_with(""));
+    for (words, count) in [(" in west fail: ", 3), ("Rollout bad", 1)] {
+        assert_eq!(chat.texts_with(words).len(), count, "{:#?}", chat.texts_with(""));
     }
 }
