@@ -236,7 +236,7 @@ mod tests {
         let open = dir.join("ursa-proxy-that-anybody-may-write-to");
         let left_alone = [
             start(&program, &dir.join("v"), node),
-            start(&program, &dir.join("ursa-proxy-of-another"), "default.web-2"),
+            start(&program, &dir.join("ursa-proxy-of-another"), &format!("{node}-other")),
             start(&program, &held, node),
             start(&program, &open, node),
         ];
