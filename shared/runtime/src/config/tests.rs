@@ -238,7 +238,7 @@ fn problems_are_told_in_the_words_of_the_configuration() {
         ("name: 2.10", "must be text: put it in quotes"),
         ("addresses: { a: b }", "must be a list, not a group of keys"),
         ("raft: fast", "`raft` in file /"),
-        ("raft: fast", "must be a group of keys (`key: value`), not \"fast\""),
+        ("raft: fast", "must be a group of keys (`key: value`), not a text"),
         ("raft: { heartbeat: 5 }", "must be a time such as 500ms, 10s or 5m, not 5"),
         ("raft: { heartbeat: soon }", "must be a time such as 500ms, 10s or 5m, not \"soon\""),
         ("raft: { quiet: 1 }", "must be true or false, not 1"),

@@ -184,6 +184,8 @@ impl Reader {
                 left: Map::new().into_iter(),
                 value: None,
             }),
+            // Do not quote the text. It may be a secret that lacks its key, such as a header or the URL of a webhook.
+            Value::String(_) => Err(Problem::wrong("must be a group of keys (`key: value`), not a text")),
             other => Err(Problem::wrong(format!(
                 "must be a group of keys (`key: value`), not {}",
                 shown(&other)
