@@ -40,7 +40,7 @@ pub struct Alarm {
     pub notified: Vec<String>,
 }
 
-/// What is wrong, where, and why.
+/// The description of an alarm's problem: its severity, its place, its cause and advice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct Description {
