@@ -125,13 +125,15 @@ impl Db {
     /// Opens the database, or makes an empty one, and checks every value.
     pub(super) fn open(path: &Path, keys: &Keys) -> Result<Self, Error> {
         guarded(|| {
+            let existed = path.exists();
             let db = start(path)?;
             let Some(found) = db.get(META)? else {
-                if !db.is_empty() {
+                if existed {
                     return Err(Error::Damaged("the copy of the database is incomplete".to_owned()));
                 }
                 let db = Self { key: keys.active(), db };
                 db.complete()?;
+                db.flush()?;
                 return Ok(db);
             };
             let key = sealed_with(&found, keys)?;
@@ -198,7 +200,7 @@ impl Db {
         Ok((count, whole))
     }
 
-    /// Copies everything to `path`, encrypted with another key.
+    /// Copies everything to `path`, encrypted with `key`.
     pub(super) fn copy(&self, path: &Path, key: Option<Arc<DataKey>>) -> Result<Self, Error> {
         guarded(|| {
             let copy = Self { key, db: start(path)? };
@@ -221,6 +223,17 @@ impl Db {
             copy.flush()?;
             Ok(copy)
         })
+    }
+
+    /// The size of the database's files.
+    pub(super) fn file_bytes(&self) -> Result<u64, Error> {
+        Ok(self.db.size_on_disk()?)
+    }
+
+    /// The size of all keys and values. Reads the whole database.
+    pub(super) fn content_bytes(&self) -> Result<u64, Error> {
+        let sizes = self.db.iter().map(|item| item.map(|(key, value)| (key.len() + value.len()) as u64));
+        Ok(sizes.sum::<Result<u64, _>>()?)
     }
 
     fn complete(&self) -> Result<(), Error> {

@@ -271,7 +271,7 @@ impl EventLog {
         Ok(())
     }
 
-    /// Deletes events that are too old, and flushes the others to the operating system.
+    /// Deletes events that are too old, flushes the others to the operating system, and gives wasted disk space back.
     async fn settle(&self, writer: &mut Option<Writer>) -> Result<(), Error> {
         self.0.local.takes()?;
         let Some(mut state) = writer.take() else { return Ok(()) };
@@ -282,6 +282,7 @@ impl EventLog {
             Ok(state)
         });
         *writer = Some(state.await?);
+        self.0.local.compact().await;
         Ok(())
     }
 

@@ -91,8 +91,8 @@ pub(super) fn wipe(dir: &Path, boot_id: &str) -> Result<(), Error> {
     mark_used(dir, boot_id)
 }
 
-/// Makes sled's files durable, then writes `clean`.
-pub(super) fn end(dir: &Path) -> Result<(), Error> {
+/// Makes the files below `dir` durable. Returns them as [`files`] does.
+pub(super) fn sync(dir: &Path) -> Result<Vec<(PathBuf, u64, u32)>, Error> {
     let listed = files(dir).map_err(io_error("read", dir))?;
     for (name, ..) in &listed {
         let path = dir.join(name);
@@ -105,6 +105,12 @@ pub(super) fn end(dir: &Path) -> Result<(), Error> {
             .map_err(io_error("sync", parent))?;
     }
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error("sync", dir))?;
+    Ok(listed)
+}
+
+/// Makes sled's files durable, then writes `clean`.
+pub(super) fn end(dir: &Path) -> Result<(), Error> {
+    let listed = sync(dir)?;
     let clean = dir.join("clean");
     let text = serde_json::to_vec(&Clean { files: listed }).map_err(|error| io_error("write", &clean)(error.into()))?;
     write_atomic(&clean, &text, PRIVATE).map_err(io_error("write", &clean))

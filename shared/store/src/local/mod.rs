@@ -4,6 +4,7 @@
 //! Writes to the store never wait for this database. sled's `flush` does not sync, so a power loss can silently destroy any part of it. The database
 //! is therefore reused only after a clean close or within the same boot of the machine, and only if every value is intact. Otherwise the intact
 //! values are copied to a new database, and [`Local::emptied`] shows that it may be incomplete.
+mod compaction;
 mod db;
 pub mod events;
 mod marks;
@@ -87,6 +88,8 @@ struct Inner {
     opened: watch::Sender<bool>,
     /// Number of times since the process started that the database was replaced by an empty or possibly incomplete one.
     emptied: AtomicU64,
+    /// The size of the files, in bytes, above which the database is next checked for wasted space.
+    next_compaction: AtomicU64,
     refused: watch::Receiver<Option<Refused>>,
 }
 
@@ -124,6 +127,7 @@ impl Local {
             state: RwLock::new(State::Without),
             opened: watch::Sender::new(false),
             emptied: AtomicU64::new(0),
+            next_compaction: AtomicU64::new(0),
             refused,
         }))
     }

@@ -124,6 +124,42 @@ async fn one_that_cannot_be_made_is_made_later() {
     assert_eq!(count(&local).await, 3);
 }
 
+#[tokio::test]
+async fn lasting_rows_among_short_lived_ones_do_not_fill_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let local = open(dir.path(), "boot");
+    for round in 0..60 {
+        put(&local, round * 20..(round + 1) * 20).await;
+        for n in round * 20..(round + 1) * 20 {
+            let mut batch = Batch::default();
+            for event in n * 20..(n + 1) * 20 {
+                batch.put(Table::Events, &(event + 500).to_be_bytes(), vec![7; 300]);
+                batch.remove(Table::Events, &event.to_be_bytes());
+            }
+            local.apply(batch).await.unwrap();
+        }
+        local.flush().await.unwrap();
+        local.compact().await;
+    }
+    let size = local.ask(OP_TIMEOUT, Db::file_bytes).await.unwrap();
+    assert!(size <= 2 << 20, "{size}");
+    assert_eq!(marks::databases(dir.path()).len(), 1);
+    drop(local);
+    let local = open(dir.path(), "boot");
+    assert_eq!((count(&local).await, local.emptied()), (1200, 0));
+}
+
+#[tokio::test]
+async fn a_copy_that_a_crash_left_empty_does_not_replace_the_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let local = open(dir.path(), "boot");
+    put(&local, 0..40).await;
+    local.flush().await.unwrap();
+    drop(local);
+    std::fs::create_dir(marks::next(dir.path())).unwrap();
+    assert_eq!(count(&open(dir.path(), "boot")).await, 40);
+}
+
 const KEEP: Retention = Retention {
     max_age: None,
     max_bytes: 1 << 20,
