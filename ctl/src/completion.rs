@@ -224,7 +224,7 @@ fn of_place(path: &[&str], given: &[&str]) -> WordKind {
         (["proxies"], _) => names("dataplanes"),
         (["zones"], _) | (["zone", "deletions"], []) => names("zones"),
         (["why"], []) => WordKind::Caller,
-        (["why"], [_]) => names("meshservices"),
+        (["why"], [_]) | (["tap" | "top" | "traffic"], []) => names("meshservices"),
         (["context", "use" | "remove"], []) => WordKind::Context,
         _ => WordKind::Nothing,
     }

@@ -35,7 +35,7 @@ mod wait;
 use access::{Access, InMesh};
 use commands::{
     alarms, apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout,
-    suggest, support_bundle, token, traffic, upgrade, why, zones,
+    suggest, support_bundle, tap, token, top, traffic, upgrade, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
 use ursa_ctl_client::error::{Error, Exit, Result};
@@ -88,12 +88,14 @@ pub enum Command {
     Rollout(rollout::Rollout),
     /// Show who calls whom, what fails, and which change caused it
     Traffic(traffic::Traffic),
-    /// Like `traffic`, refreshed every 2 seconds
-    Top(traffic::Top),
+    /// Like `traffic`, refreshed every 2 seconds; or the calls to a service by path, instance or caller
+    Top(top::Top),
+    /// Show the single requests and connections to a service, as they happen
+    Tap(tap::Tap),
     /// List and acknowledge alarms: bad calls, failed checks and rollbacks
     #[command(aliases = ["alarm", "alerts"])]
     Alarms(alarms::Alarms),
-    /// Suggest permissions, timeouts, or the services that each workload needs to reach, based on the last week's calls
+    /// Suggest permissions, timeouts, or the services and outside hosts that each workload needs to reach, based on the last week's calls
     Suggest(suggest::Suggest),
     /// Show or follow events
     Events(events::Events),
@@ -189,8 +191,10 @@ impl Command {
             | Self::Delete(delete::Delete { place, .. })
             | Self::Events(events::Events { place, .. })
             | Self::Traffic(traffic::Traffic { place, .. })
-            | Self::Top(traffic::Top {
+            | Self::Tap(tap::Tap { place, .. })
+            | Self::Top(top::Top {
                 traffic: traffic::Traffic { place, .. },
+                ..
             })
             | Self::Suggest(suggest::Suggest { place, .. })
             | Self::Proxies(get::Proxies { place, .. })
@@ -279,6 +283,7 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Ca(ca) => ca.run(),
         Command::Events(events) => events.run(),
         Command::Traffic(traffic) => traffic.run(),
+        Command::Tap(tap) => tap.run(),
         Command::Top(top) => top.run(),
         Command::Alarms(alarms) => alarms.run(),
         Command::Suggest(suggest) => suggest.run(),

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use ursa_plane::commands::{NodeConfig, NodeSettings};
-use ursa_plane::config::{Cluster, Encryption, Events, History, Listen, Login, Node, Store, Tls, everywhere};
+use ursa_plane::config::{Cluster, Encryption, Events, History, Links, Listen, Login, Node, Store, Tls, everywhere};
 use ursa_runtime::{config, telemetry};
 
 use crate::alarms::Notifications;
@@ -25,6 +25,8 @@ pub struct Config {
     pub api: Listen,
     pub kds: Kds,
     pub login: Login,
+    /// Links to logs, traces and dashboards, which the GUI shows beside a service.
+    pub links: Links,
     pub history: History,
     pub events: Events,
     pub notifications: Notifications,
@@ -67,6 +69,7 @@ impl Default for Config {
             cluster: None,
             api: Listen::everywhere(5682),
             login: Login::default(),
+            links: Links::default(),
             kds: Kds::default(),
             history: History::default(),
             events: Events::default(),
@@ -124,6 +127,7 @@ impl Config {
         self.events.validate(&mut problems);
         self.notifications.validate(&mut problems);
         self.login.validate(&mut problems);
+        self.links.validate(&mut problems);
         self.store.validate(&mut problems);
         self.encryption.validate(&mut problems);
         if let Some(cluster) = &self.cluster {

@@ -23,6 +23,20 @@ except urllib.error.HTTPError as error: print(error.code, error.read().decode())
 except Exception as error: print(0, error)
 ";
 
+/// A Python script that resolves every name to its argument, and serves HTTP there at the ports 80 and 7000.
+const OUTSIDE: &str = r"
+import http.server, socket, sys, threading
+for port in 80, 7000:
+    threading.Thread(target=http.server.ThreadingHTTPServer(('', port), http.server.BaseHTTPRequestHandler).serve_forever).start()
+dns = socket.socket(type=socket.SOCK_DGRAM)
+dns.bind((sys.argv[1], 53))
+while True:
+    query, client = dns.recvfrom(512)
+    is_a = query[-3] == 1
+    record = bytes.fromhex('c00c 0001 0001 00000005 0004') + socket.inet_aton(sys.argv[1])
+    dns.sendto(query[:2] + bytes([0x81, 0x80, 0, 1, 0, is_a, 0, 0, 0, 0]) + query[12:] + record * is_a, client)
+";
+
 /// A simulated machine: a network namespace and the processes that run in it.
 struct Machine {
     name: String,
@@ -212,6 +226,10 @@ async fn applications_on_two_machines_call_each_other_by_name() {
     ];
     done(web.command(program("dataplane")).args(everything));
     done(web.command(program("dataplane")).args(["transparent-proxy", "dns", "on"]));
+    let mut command = zone.command("python3");
+    command.args(["-c", OUTSIDE, &CONTROL_PLANE.to_string()]);
+    zone.start(command, &at("outside.log"));
+    suggestion_allows_just_the_called_hosts(web, &zone, &at("zone")).await;
     what_gets_out(web, &zone, &at("zone")).await;
     at_rest::check(&[ZoneApi(&zone, &at("zone"))], &[], &[]).await.unwrap();
 }
@@ -223,6 +241,37 @@ impl at_rest::Client for ZoneApi<'_> {
     async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
         Ok(serde_json::from_str(&ask(self.0, self.1, "GET", path, &Value::Null))?)
     }
+}
+
+/// Calls a host outside of the mesh, keeps a connection open to another port, and applies the suggested policy.
+async fn suggestion_allows_just_the_called_hosts(web: &Machine, zone: &Machine, data: &Path) {
+    // The server answers every request with 501.
+    let passes = |host: &str| web.get(&format!("http://{host}/")).0 == 501;
+    wait::until("the host answers", async || passes("pay.example.test")).await;
+    let hold = "import socket, sys; pool = socket.create_connection(('pay.example.test', 7000)); sys.stdin.read()";
+    let mut pool = web.command("python3").args(["-c", hold]).stdin(Stdio::piped()).spawn().unwrap();
+    let get = |path: &str| serde_json::from_str::<Value>(&ask(zone, data, "GET", path, &Value::Null)).unwrap();
+    let expected = json!([
+        {"type": "Domain", "value": "pay.example.test", "port": 80, "protocol": "http"},
+        {"type": "IP", "value": CONTROL_PLANE, "port": 7000, "protocol": "tcp"}]);
+    let suggested = async || get("/meshes/default/_suggestions/external")["items"][0]["resource"].clone();
+    let both = wait::Wait::new("both ports are suggested").deadline(std::time::Duration::from_secs(60));
+    let policy = both
+        .for_state(suggested, |policy| policy["spec"]["default"]["appendMatch"] == expected)
+        .await;
+    pool.wait().unwrap();
+    let path = format!("/meshes/default/meshpassthroughs/{}", policy["name"].as_str().unwrap());
+    ask(zone, data, "PUT", &path, &policy);
+    wait::until("another host is refused", async || !passes("evil.example.test")).await;
+    assert!(passes("pay.example.test") && passes("pay.example.test:7000") && !passes("pay.example.test:7001"));
+    let hosts = async || get("/traffic?to=passthrough")["edges"][0]["hosts"].as_array().unwrap().clone();
+    wait::for_state("the blocked call is shown", hosts, |hosts| {
+        hosts.iter().any(|host| host["port"] == 7001 && host["blocked"] == 1)
+    })
+    .await;
+    assert_eq!(suggested().await, policy, "refused calls are not suggested");
+    ask(zone, data, "DELETE", &path, &Value::Null);
+    wait::until("everything gets out again", async || passes("evil.example.test")).await;
 }
 
 /// Checks which calls may leave the mesh. The control plane serves as the external server: it speaks HTTP on port 5680 and TLS on port 5682.

@@ -32,6 +32,8 @@ enum What {
     Timeouts,
     /// For each workload, the list of the services that it has called; it can then call no others
     ReachableBackends,
+    /// For each workload, a MeshPassthrough that allows only the hosts outside of the mesh that it has called
+    External,
 }
 
 impl Suggest {
@@ -42,6 +44,7 @@ impl Suggest {
             What::Permissions => "permissions",
             What::Timeouts => "timeouts",
             What::ReachableBackends => "reachable-backends",
+            What::External => "external",
         };
         let window = self.window.as_secs();
         let answer = client.read_as(&format!("/meshes/{}/_suggestions/{what}?window={window}s", part(&mesh)));

@@ -1,5 +1,4 @@
-//! `ursactl traffic` shows who calls whom, what fails, and which change caused it. `ursactl top` refreshes that view continuously.
-use std::io::IsTerminal as _;
+//! `ursactl traffic` shows who calls whom, what fails, and which change caused it.
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -23,7 +22,7 @@ use crate::wait::duration;
 /// Refresh interval of `top`. Zones have new numbers at most every 2 s.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Clears the screen and moves to its first line. Source: <https://man7.org/linux/man-pages/man4/console_codes.4.html>.
-const CLEAR: &str = "\x1b[H\x1b[J";
+pub(super) const CLEAR: &str = "\x1b[H\x1b[J";
 /// The share of failed or refused calls is shown in red if it is at least this value.
 const RED_SHARE: f64 = 0.01;
 
@@ -31,7 +30,7 @@ const RED_SHARE: f64 = 0.01;
 pub struct Traffic {
     /// Only calls to and from this service
     #[arg(value_name = "SERVICE")]
-    service: Option<String>,
+    pub(super) service: Option<String>,
     /// Only calls from or to this zone
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
@@ -49,15 +48,9 @@ pub struct Traffic {
     limit: u32,
     /// Print all numbers as JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
     #[command(flatten)]
     pub place: InMesh,
-}
-
-#[derive(Args, Clone, Debug)]
-pub struct Top {
-    #[command(flatten)]
-    pub traffic: Traffic,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -108,7 +101,7 @@ impl Traffic {
             }
             return print_data(&format!("{}\n", json!({"traffic": picture, "alarms": alarms})));
         }
-        print(&shown(&picture, &alarms, Paint::stdout())?)
+        print(&shown(&picture, &alarms, self.limit as usize, Paint::stdout())?)
     }
 
     /// Fails if the argument names neither a service nor a workload. Call it only if there are no calls, because a deleted service keeps them.
@@ -146,36 +139,42 @@ impl Traffic {
                 filters += &format!("&{name}={}", part(value));
             }
         }
-        let sort = match self.sort {
-            Sort::Worst => "worst",
-            Sort::Calls => "calls",
-            Sort::Slowest => "slowest",
-        };
-        let (window, size) = (self.window.as_secs(), self.limit);
+        let window = self.window.as_secs();
         ApiPaths {
-            traffic: format!("/traffic?{filters}&window={window}s&sort={sort}&size={size}"),
+            traffic: format!("/traffic?{filters}&{}", self.view()),
             alarms: format!("/traffic/alarms?{filters}"),
             history: self
                 .step
                 .map(|step| format!("/traffic/history?{filters}&window={window}s&step={}s", step.as_secs())),
         }
     }
-}
 
-impl Top {
+    /// Returns the query parameters for the window, the order and the number of rows.
+    pub(super) fn view(&self) -> String {
+        let sort = match self.sort {
+            Sort::Worst => "worst",
+            Sort::Calls => "calls",
+            Sort::Slowest => "slowest",
+        };
+        format!("window={}s&sort={sort}&size={}", self.window.as_secs(), self.limit)
+    }
+
     /// Refreshes the view until the user interrupts it.
-    pub fn run(&self) -> Result<()> {
-        if self.traffic.json || self.traffic.step.is_some() || !std::io::stdout().is_terminal() {
-            return self.traffic.run();
+    pub(super) fn refresh(&self) -> Result<()> {
+        if self.step.is_some() {
+            return self.run();
         }
-        let (mut client, mesh) = self.traffic.place.open()?;
-        let question = self.traffic.question(&mesh);
+        let (mut client, mesh) = self.place.open()?;
+        let question = self.question(&mesh);
         if ask(&mut client, &question)?.0["edgeCount"] == 0 {
-            self.traffic.require_service(&mut client, &mesh)?;
+            self.require_service(&mut client, &mesh)?;
         }
         loop {
             let (picture, alarms) = ask(&mut client, &question)?;
-            print(&format!("{CLEAR}{}", shown(&picture, &alarms, Paint::stdout())?))?;
+            print(&format!(
+                "{CLEAR}{}",
+                shown(&picture, &alarms, self.limit as usize, Paint::stdout())?
+            ))?;
             std::thread::sleep(PAUSE);
         }
     }
@@ -193,7 +192,7 @@ fn ask(client: &mut Client, question: &ApiPaths) -> Result<(Value, Value)> {
     Ok((client.get(&question.traffic).map_err(not_counted)?, client.get(&question.alarms)?))
 }
 
-fn shown(picture: &Value, alarms: &Value, paint: Paint) -> Result<String> {
+fn shown(picture: &Value, alarms: &Value, limit: usize, paint: Paint) -> Result<String> {
     let (picture, incidents): (TrafficSummary, Incidents) = (typed(picture)?, typed(alarms)?);
     let mut out: String = incidents.alarms.iter().map(|incident| sentence(incident, paint)).collect();
     out += &missing(&picture.missing, paint);
@@ -208,11 +207,45 @@ fn shown(picture: &Value, alarms: &Value, paint: Paint) -> Result<String> {
         rate(total)
     );
     out += &table(&picture.edges).render(width(), paint);
-    if let Some(more @ 1..) = picture.edge_count.checked_sub(picture.edges.len()) {
-        out += &format!("and {more} more: --limit N shows more of them\n");
+    out += &more(picture.edge_count, picture.edges.len());
+    if picture
+        .edges
+        .iter()
+        .any(|edge| edge.figures.connect_time && edge.figures.latency.is_some())
+    {
+        out += "* connect time: Ursa cannot see the queries inside a TCP connection\n";
     }
+    out += &outside(&picture.edges, limit, paint);
     out += &between_zones(&picture.zones, paint);
     Ok(out)
+}
+
+/// Formats the connections to at most `limit` hosts outside of the mesh, the worst first. Empty if there are none.
+fn outside(edges: &[EdgeFigures], limit: usize, paint: Paint) -> String {
+    let mut hosts = Vec::from_iter(edges.iter().flat_map(|one| one.hosts.iter().map(|host| (&one.edge.from, host))));
+    if hosts.is_empty() {
+        return String::new();
+    }
+    hosts.sort_by_key(|(_, host)| std::cmp::Reverse((host.failed.saturating_add(host.blocked), host.connections)));
+    let mut table = Table::new(["FROM", "OUTSIDE HOST", "ENDED CONNECTIONS", "FAILED", "BLOCKED"]);
+    for (from, host) in hosts.iter().take(limit) {
+        let counts = [host.connections, host.failed, host.blocked].map(|count| count.to_string());
+        table.row(
+            [format!("{from} in {}", from.zone), host.to_string()]
+                .into_iter()
+                .chain(counts)
+                .map(Cell::from),
+        );
+    }
+    format!("\n{}{}", table.render(width(), paint), more(hosts.len(), limit))
+}
+
+/// Says how many of `all` rows are not shown. Empty if all are.
+pub(super) fn more(all: usize, shown: usize) -> String {
+    match all.saturating_sub(shown) {
+        0 => String::new(),
+        more => format!("and {more} more: --limit N shows more of them\n"),
+    }
 }
 
 /// Formats the calls and bytes from each zone to each other zone. Empty if no call has left its zone.
@@ -299,15 +332,18 @@ fn rate(figures: &Figures) -> String {
 }
 
 /// The headings of [`figures`].
-const FIGURES: [&str; 7] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "WHY"];
+pub(super) const FIGURES: [&str; 7] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "WHY"];
 
 /// Formats the statistics of one caller-service pair, or of one time interval, as table cells.
-fn figures(of: &Figures) -> [Cell; 7] {
+pub(super) fn figures(of: &Figures) -> [Cell; 7] {
     let share = |share: f64| match share >= RED_SHARE {
         true => Cell::from(percent(share)).colour(Colour::Red),
         false => Cell::from(percent(share)),
     };
-    let times = of.latency.map(|latency| [latency.p50, latency.p95, latency.p99].map(milliseconds));
+    let mark = if of.connect_time { "*" } else { "" };
+    let times = of
+        .latency
+        .map(|latency| [latency.p50, latency.p95, latency.p99].map(|time| milliseconds(time) + mark));
     let [p50, p95, p99] = times.unwrap_or_default().map(Cell::from);
     [
         rate(of).into(),
@@ -388,7 +424,7 @@ mod tests {
         let mut explained = earlier.clone();
         (explained["certain"], explained["summary"], explained["reason"]) =
             (json!(false), json!("Calls to a\u{1b}[2J fail"), json!("It is so"));
-        let shown = shown(&picture, &json!({"alarms": [earlier, explained]}), Paint(false)).unwrap();
+        let shown = shown(&picture, &json!({"alarms": [earlier, explained]}), 20, Paint(false)).unwrap();
         let expected = [
             "Calls to payments in west fail: 31%, usually 2.0%, since 14:02:11 UTC",
             "Most likely because of revision 840\n  -> See it: `ursactl diff --from 839 --to 840`",

@@ -77,6 +77,7 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
             forward: Forward::new(Nameservers::new(settings.resolv_conf, nameservers::PORT, sockets.addresses.clone())),
             zone: Some(context.names.clone()),
             metrics,
+            outside: context.outside.clone(),
             log_limit: Throttle::default(),
         });
         for socket in sockets.udp {

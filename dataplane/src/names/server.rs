@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tracing::{debug, error, warn};
+use ursa_proxy::call_log::OutsideHosts;
 use ursa_proxy::control_plane::NamesFeed;
 use ursa_runtime::lease::within;
 use ursa_runtime::throttle::Throttle;
@@ -83,6 +84,8 @@ pub(crate) struct Resolver {
     pub zone: Option<NamesFeed>,
     /// The resolver's metrics.
     pub metrics: Metrics,
+    /// Learns the names of addresses outside of the mesh from the nameservers' answers.
+    pub outside: OutsideHosts,
     /// Rate limit for log messages that a client can trigger.
     pub log_limit: Throttle,
 }
@@ -95,6 +98,18 @@ impl Resolver {
             self.metrics.count(Answered::BY_MESH);
         }
         reply
+    }
+
+    /// Counts a nameserver's answer, and records its addresses under the name that the application asked for, and not under an alias.
+    fn note_forwarded(&self, answer: &[u8]) {
+        self.metrics.count(Answered::BY_NAMESERVER);
+        let Ok(answer) = hickory_proto::op::Message::from_vec(answer) else {
+            return;
+        };
+        let name = answer.queries.first().map(|query| query.name().to_ascii()).unwrap_or_default();
+        for address in answer.answers.iter().filter_map(|record| record.data.ip_addr()) {
+            self.outside.resolved(&name, address);
+        }
     }
 
     fn failure(&self, query: &[u8]) -> Reply {
@@ -187,7 +202,7 @@ impl Resolver {
     async fn pass_on(&self, socket: &UdpSocket, query: Vec<u8>, client: SocketAddr) {
         let answer = match self.forward.ask(&query).await {
             Some(answer) => {
-                self.metrics.count(Answered::BY_NAMESERVER);
+                self.note_forwarded(&answer);
                 Reply::Answer(answer)
             }
             None => {
@@ -286,7 +301,7 @@ impl<'a> TcpSession<'a> {
             Message::Query(query) => self.query(query?.ok()?.freeze()).await,
             Message::Answer(Some(Ok(answer))) => {
                 self.open = self.open.saturating_sub(1);
-                self.resolver.metrics.count(Answered::BY_NAMESERVER);
+                self.resolver.note_forwarded(&answer);
                 self.client.send(answer.freeze()).await.ok()
             }
             // The nameserver's connection ended with queries still open. Close the client's connection, so that the client retries.

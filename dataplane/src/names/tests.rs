@@ -78,6 +78,7 @@ impl Site {
         let publisher = Publisher::new(Metrics::default());
         let port = if port == 0 { address.port() } else { port };
         let resolver = Arc::new(Resolver {
+            outside: ursa_proxy::call_log::OutsideHosts::default(),
             table: publisher.table.subscribe(),
             forward: Forward::new(Nameservers::new(path, port, Vec::new())),
             zone: None,

@@ -21,6 +21,21 @@ pub struct Index {
     pub based_on_kuma: Option<String>,
 }
 
+/// The response of `GET /_links`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Links {
+    pub items: Vec<Link>,
+}
+
+/// A link from a service to the user's own tools, such as logs or traces.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Link {
+    pub title: String,
+    /// The address. The GUI replaces `{service}`, `{namespace}`, `{zone}` and `{mesh}` in it.
+    pub url: String,
+}
+
 /// The response of `GET /who-am-i`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]

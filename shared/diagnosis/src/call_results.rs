@@ -58,6 +58,14 @@ pub fn findings(ends: &CallEndpoints, evidence: &Evidence, latest: &[Window]) ->
 fn of_calls(ends: &CallEndpoints, minute: &Counts, latest: &Counts) -> Finding {
     let bad = |counts: &Counts| counts.failed() + counts.refused();
     match (minute.calls(), bad(minute)) {
+        (opened, 0) if ends.is_tcp => {
+            let (sent, received) = (minute.sent_bytes, minute.received_bytes);
+            let message = format!(
+                "In the last minute, the caller opened {opened} connections, sent {sent} bytes and received {received}. \
+                 Ursa cannot see inside TCP connections, so the queries in them may be slow or fail"
+            );
+            return Finding::ok(Step::Calls, message);
+        }
         (0, _) => {
             let message = format!("In the last minute, {} reported no such call to confirm that", ends.edge.from);
             return Finding::ok(Step::Calls, message);

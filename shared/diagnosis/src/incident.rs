@@ -103,12 +103,16 @@ pub struct Incident {
     pub changes: Vec<ChangedResource>,
 }
 
+fn summary(alarm: &Alarm) -> String {
+    format!("Calls to {} {}: {}", alarm.service, alarm.verb(), alarm.extent())
+}
+
 impl Incident {
     /// Creates the incident of an alarm, without an explanation.
     fn new(alarm: Alarm) -> Self {
         Self {
             since: Timestamp(alarm.since.saturating_mul(1000)).rfc3339(),
-            summary: format!("Calls to {} {}: {}", alarm.service, alarm.verb(), alarm.extent()),
+            summary: summary(&alarm),
             blame: Blame::Unknown,
             reason: String::new(),
             advice: String::new(),
@@ -242,11 +246,11 @@ fn explain_alone(
         incident.explain(Blame::Unknown, "no configuration change matches", why);
     } else {
         let reason = "no configuration change matches, so look at the application";
-        incident.explain(
-            Blame::Application,
-            reason,
-            format!("Read its log, and see that it listens at its port. {why}"),
-        );
+        let advice = match incident.is_mostly(|reason| matches!(reason, Reason::Abandoned | Reason::Stalled)) {
+            true => "Read its log, and see what it waits for, such as a lock or its disk",
+            false => "Read its log, and see that it listens at its port",
+        };
+        incident.explain(Blame::Application, reason, format!("{advice}. {why}"));
     }
 }
 
@@ -411,6 +415,7 @@ pub fn of(evidence: &Evidence) -> Incidents {
         };
         let edges = incident.alarm.edges.clone();
         let change = history.examine(&mut incident.alarm, |resource| paths.applies(resource, &edges, *service));
+        incident.summary = summary(&incident.alarm);
         let zone = incident.alarm.service.zone.clone();
         let known = ingresses
             .entry(zone)

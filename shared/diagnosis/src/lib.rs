@@ -25,6 +25,7 @@ pub mod services;
 pub mod suggest;
 #[cfg(test)]
 mod tests;
+pub mod touching;
 pub mod why;
 
 pub use evidence::{Evidence, LostProxy, caller};

@@ -15,6 +15,7 @@ use ursa_runtime::{
 mod encryption;
 mod events;
 mod history;
+mod links;
 mod login;
 mod store;
 mod timings;
@@ -22,6 +23,7 @@ mod timings;
 pub use encryption::Encryption;
 pub use events::Events;
 pub use history::History;
+pub use links::Links;
 pub use login::Login;
 pub use store::Store;
 pub(crate) use timings::{Timing, apply};

@@ -69,6 +69,7 @@ pub struct HostConfig {
     pub encryption: Encryption,
     pub events: config::Events,
     pub login: config::Login,
+    pub links: config::Links,
     /// The addresses at which clients reach this control plane. They are used for the server certificate.
     pub addresses: Vec<SocketAddr>,
 }
@@ -90,6 +91,7 @@ pub struct Host {
     pub production: production::Settings,
     data_dir: PathBuf,
     login: config::Login,
+    links: config::Links,
     tokens: WatchedTokens,
     phases: ShutdownPhases,
     group: Option<Group>,
@@ -290,6 +292,7 @@ impl Host {
                 instance_id,
                 data_dir: config.data_dir,
                 login: config.login,
+                links: config.links,
                 phases,
                 group,
                 shown,
@@ -418,6 +421,7 @@ impl Host {
                 port: entrance,
             });
             api.gui = gui;
+            api.links.clone_from(&self.links.0);
             api.plane = Some(self.plane_source());
             api.events = self.events.clone();
             api.access.anonymous_reads = self.login.anonymous_reads;

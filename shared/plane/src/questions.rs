@@ -34,6 +34,8 @@ const REST: usize = 1024;
 const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a zone's checks, its pending deletions and its proxies' revisions. A zone has all that in memory.
 const STATE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the calls of a tap. A zone that hangs must not let the tap's lease expire in the other zones.
+const TAP_TIMEOUT: Duration = Duration::from_secs(ursa_traffic::tap::LEASE_SECONDS / 2);
 /// Timeout for traffic history, which a zone reads from its disk.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Identical traffic queries within this time share one response, because many users may have the same GUI page open.
@@ -42,6 +44,9 @@ const SHARED_FOR: Duration = Duration::from_secs(1);
 /// If a zone fails to return traffic data, it is not queried again for this long. Without the delay, a zone that runs Kuma would log every
 /// repeated query.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// The end of the reason why an offline zone cannot be asked.
+const NOT_CONNECTED: &str = "it is connected to no node of the global control plane";
 
 /// Maximum number of zones that are queried concurrently when one query goes to all zones. Each query can be as large as 2 MiB.
 const SURVEYED: usize = 64;
@@ -122,9 +127,7 @@ impl ZoneQuestions {
             }
         }
         Err(match silent.as_slice() {
-            [] => NoAnswer::unanswered(format_args!(
-                "zone {zone} is offline: it is connected to no node of the global control plane"
-            )),
+            [] => NoAnswer::unanswered(format_args!("zone {zone} is offline: {NOT_CONNECTED}")),
             silent => NoAnswer::unanswered(format_args!(
                 "zone {zone} is not connected to this node of the global control plane, and nodes {silent:?} did not answer"
             )),
@@ -194,6 +197,8 @@ async fn traffic_of(questions: ZoneQuestions, zone: String, query: Query) -> Res
         Ok(_) => silent.lock().remove(&zone),
         // Do not mark the zone as unresponsive if only a history query failed. Its disk may be slow, while it can still serve recent traffic from memory.
         Err(_) if needs_history => None,
+        // An offline zone gets no query, and must be asked as soon as it is back.
+        Err(why) if why.reason.ends_with(NOT_CONNECTED) => None,
         Err(why) => silent.lock().insert(zone, (Instant::now(), why.clone())),
     };
     told
@@ -235,6 +240,7 @@ impl Respondent for ZoneQuestions {
     fn survey(&self, mut question: Question) -> question::Answers {
         match &question {
             Question::Checks { .. } | Question::Tokens => return self.shared_checks(question),
+            Question::Tap(_) => return self.ask_at_once(&[], &question, TAP_TIMEOUT),
             Question::InEffect { wait_ms, .. } => {
                 let wait = Duration::from_millis(*wait_ms).min(in_effect::MAX_WAIT);
                 return self.ask_at_once(&[], &question, wait + STATE_TIMEOUT);

@@ -213,7 +213,7 @@ impl Admin {
     }
 
     /// Sets a runtime value. It fails unless the bootstrap has an admin layer.
-    pub(crate) async fn set_runtime(&self, key: &str, value: bool) -> Result<(), Error> {
+    pub(crate) async fn set_runtime(&self, key: &str, value: impl std::fmt::Display) -> Result<(), Error> {
         self.post(&format!("/runtime_modify?{key}={value}")).await
     }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ursa_traffic::Counts;
 use ursa_traffic::outcome::{self, Connections, Counter, Outcome, Outcomes, PASSTHROUGH};
+use ursa_traffic::pool::BRIEF_MS;
 
 use crate::admin::{Admin, Error};
 
@@ -26,7 +27,7 @@ const QUESTIONS: [(&str, &str); 2] = [
     ),
     (
         "type=Histograms&histogram_buckets=detailed",
-        r"^cluster\.kri_.+\.(upstream_rq_time|upstream_cx_connect_ms)$",
+        r"^cluster\.kri_.+\.(upstream_rq_time|upstream_cx_(connect|length)_ms)$",
     ),
 ];
 /// The query for the number of open connections. It adds a third to the time, so it is made only if connections have opened or closed.
@@ -59,12 +60,19 @@ pub struct Total {
     pub closed_locally: u64,
     /// Number of TCP connections that were already reported as calls, although they have not closed yet and so have no outcome.
     pub counted_ahead: u64,
+    /// Number of connections that have ended within [`BRIEF_MS`].
+    pub brief: u64,
 }
 
 impl Total {
     /// Connections that are open now.
     pub fn open(&self) -> u64 {
         self.active.min(self.unclosed())
+    }
+
+    /// Whether the cluster carries plain TCP connections.
+    pub fn is_tcp(&self) -> bool {
+        self.counts.requests == 0 && !outcome::is_http(&self.outcomes)
     }
 
     /// Connection attempts without a counted end. This is more than [`Total::open`] if an endpoint has several addresses, as those behind
@@ -260,7 +268,12 @@ impl Reading {
         }
         for bucket in buckets.split(", ").filter(|bucket| !bucket.is_empty()) {
             let milliseconds = bucket.split_once(',')?.0.parse().ok()?;
-            total.counts.latency.count(milliseconds, bucket.rsplit_once(':')?.1.parse().ok()?);
+            let count = bucket.rsplit_once(':')?.1.parse().ok()?;
+            match metric {
+                "upstream_cx_length_ms" if milliseconds < BRIEF_MS => total.brief = total.brief.saturating_add(count),
+                "upstream_cx_length_ms" => {}
+                _ => total.counts.latency.count(milliseconds, count),
+            }
         }
         Some(())
     }

@@ -9,6 +9,7 @@
 //!      │                        │─────── Admin           (unix socket: ready, healthcheck/fail, stats)
 //!      │                        │─────── hot_restart     (a new process takes over, with a new Envoy)
 //!      │                        └─────── readiness       (GET /ready for probes)
+//!      ├──> call_log        (single calls for taps, and hosts outside of the mesh)
 //!      ├──> mesh_metric     (metrics of Envoy and of the applications)
 //!      └──> Companion: what a program runs beside its Envoy, such as a resolver
 //! ```
@@ -20,6 +21,7 @@
 pub mod admin;
 mod app_probes;
 pub mod args;
+pub mod call_log;
 pub mod config;
 pub mod control_plane;
 pub mod counters;

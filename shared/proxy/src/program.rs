@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tracing::info;
+use tracing::{info, warn};
 use ursa_runtime::lock::DataLock;
 use ursa_runtime::{
     CancellationToken, ExitStatus, OnExit, Readiness, ReadinessGuard, SharedRegistry, Stages, StopReason, Tasks, config, diagnostics, lock,
@@ -22,6 +22,7 @@ use ursa_runtime::{
 };
 
 use crate::app_probes;
+use crate::call_log::{self, OutsideHosts, Taps};
 use crate::config::{Loaded, ProxyConfig};
 use crate::control_plane::{self, AdminRelay, Client, NamesFeed, Retry, Traffic};
 use crate::envoy::leftover::TEMPORARY;
@@ -105,6 +106,8 @@ pub struct CompanionContext {
     pub phases: watch::Receiver<Phase>,
     /// Opens the listening sockets, so that they survive a hot restart.
     pub sockets: Sockets,
+    /// Takes the DNS answers that give names to the addresses outside of the mesh.
+    pub outside: OutsideHosts,
     readiness: [Readiness; 2],
 }
 
@@ -207,11 +210,10 @@ pub fn run(
             kept_dir: config.work_dir.is_some().then(|| folder.path.clone()),
             phases,
             sockets,
+            outside: OutsideHosts::default(),
             readiness: [readiness.clone(), beside],
         };
-        let questions = AdminRelay::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
-        let traffic = Traffic::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
-        start_reports(&beside, (questions, traffic), spec.transparent_proxy.is_some());
+        start_reports(&beside, &of_envoy, &mut spec, &client, &token);
         // In a Pod, the kubelet's probes decide about readiness.
         if config.account_token_file.is_none() {
             let (sender, phases) = ([&*spec.mesh, &spec.name, &spec.instance], beside.phases.clone());
@@ -282,8 +284,23 @@ async fn exchange_token(client: &Client, spec: &ProxySpec, file: &Path) -> Resul
     given.map_err(Error::Bootstrap)
 }
 
-/// Starts the tasks that export metrics, report traffic and answer the control plane's admin queries.
-fn start_reports(beside: &CompanionContext, (questions, traffic): (AdminRelay, Traffic), redirected: bool) {
+/// Starts the tasks that export metrics, report traffic and answer the control plane's admin queries. Adds the call log to `spec`.
+fn start_reports(beside: &CompanionContext, of_envoy: &Tasks, spec: &mut ProxySpec, client: &Client, token: &Token) {
+    let taps = Taps::default();
+    let log = call_log::start(of_envoy, taps.clone(), beside.outside.clone());
+    spec.call_log = log
+        .inspect_err(|error| warn!(%error, "this proxy cannot be tapped: it cannot open a pipe through /proc"))
+        .ok();
+    of_envoy.spawn("taps", OnExit::Ignore, |cancel| taps.clone().expire(cancel));
+    let questions = AdminRelay::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance).with_taps(taps);
+    let traffic = Traffic::new(
+        client.clone(),
+        &spec.mesh,
+        &spec.name,
+        token.clone(),
+        &spec.instance,
+        beside.outside.clone(),
+    );
     let CompanionContext {
         tasks,
         registry,
@@ -298,7 +315,7 @@ fn start_reports(beside: &CompanionContext, (questions, traffic): (AdminRelay, T
         phases: phases.clone(),
         folder: beside.work_dir.clone(),
         sockets: beside.sockets.clone(),
-        redirected,
+        redirected: spec.transparent_proxy.is_some(),
     });
     tasks.spawn("zone-watch", OnExit::Ignore, |cancel| {
         names.clone().watch_zone(phases.clone(), cancel)

@@ -286,6 +286,7 @@ impl Supervisor {
             cpuset_threads,
             guarded: self.guarded,
             epoch: None,
+            call_log: self.spec.call_log.clone(),
         }
     }
 

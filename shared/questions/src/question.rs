@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::{Kind, Labels, Resource, ResourceKey};
 use ursa_state::GlobalRevision;
-use ursa_traffic::{Query, Window, picture::Missing};
+use ursa_traffic::{Query, Window, picture::Missing, tap};
 
 use crate::upgrade::Order;
 
@@ -52,6 +52,8 @@ pub enum Question {
     Destinations,
     /// The zone's traffic statistics, as JSON: a [`Window`]. This variant and the later ones query a whole zone, not one proxy.
     Traffic(Query),
+    /// The single calls to a service since the last such question, as JSON: a [`tap::ZoneCalls`].
+    Tap(Box<tap::Request>),
     /// The effect that these resource changes would have on the zone's proxies, as JSON: a `ZonePlan` of the module `survey`.
     Plan { changes: Vec<Planned> },
     /// The zone's CAs in a mesh, as JSON: a `ZoneAuthorities`.
@@ -120,6 +122,7 @@ impl Question {
         matches!(
             self,
             Self::Plan { .. }
+                | Self::Tap(_)
                 | Self::Authorities { .. }
                 | Self::InEffect { .. }
                 | Self::Checks { .. }
@@ -157,7 +160,9 @@ impl Question {
                 logger: Some(logger),
                 level,
             } => ("POST", format!("/logging?{logger}={level}")),
-            Self::Config { .. } | Self::Destinations | Self::Traffic(_) | Self::Tokens | Self::Upgrade { .. } => return None,
+            Self::Config { .. } | Self::Destinations | Self::Traffic(_) | Self::Tap(_) | Self::Tokens | Self::Upgrade { .. } => {
+                return None;
+            }
             Self::Plan { .. } | Self::Authorities { .. } | Self::InEffect { .. } | Self::Checks { .. } | Self::Held { .. } => return None,
         };
         Some(EnvoyRequest {
@@ -169,7 +174,7 @@ impl Question {
     /// Whether the answer is JSON; otherwise it is plain text.
     pub fn wants_json(&self) -> bool {
         match self {
-            Self::ConfigDump { .. } | Self::Certificates | Self::Config { .. } | Self::Traffic(_) => true,
+            Self::ConfigDump { .. } | Self::Certificates | Self::Config { .. } | Self::Traffic(_) | Self::Tap(_) => true,
             Self::Destinations
             | Self::Plan { .. }
             | Self::Authorities { .. }

@@ -119,6 +119,8 @@ pub struct Api {
     pub provider: Option<oidc::Provider>,
     /// The files that are served at `/gui/`. Default: none.
     pub gui: GuiFiles,
+    /// The links that the GUI shows beside a service.
+    pub links: Vec<ursa_api::index::Link>,
     /// The input of the checks of this control plane itself. With `None`, `GET /_health` checks only the mesh.
     pub plane: Option<PlaneSource>,
 }
@@ -148,6 +150,7 @@ impl Api {
             events: Recorder::default(),
             provider: None,
             gui: &[],
+            links: Vec::new(),
             plane: None,
         }
     }

@@ -129,6 +129,8 @@ reasons! {
     AccessDenied: Warning,
     /// A token was issued.
     TokenIssued: Normal,
+    /// A user began to watch the single calls to a service.
+    TapStarted: Normal,
     /// More calls to a service than usual have been failing for some time.
     CallsFail: Warning,
     /// More calls to a service than usual get an HTTP status from 400 to 499.

@@ -58,6 +58,9 @@ pub struct Alarm {
     /// Seconds since the last bad call. Set only if the calls of all callers have recovered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovering: Option<u64>,
+    /// The time of the last report with a failed or refused call, in seconds since 1970. `None` if that is not known.
+    #[serde(skip)]
+    pub last_bad: Option<u64>,
     /// The edges (pairs of caller and service port) whose calls degraded. The diagnosis of the alarm examines them.
     #[serde(skip)]
     pub edges: Vec<Edge>,
@@ -322,7 +325,7 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
     }
     let calls = number(counts.calls());
     let now = match what {
-        Kind::Failed if calls > 0.0 => number(counts.failed()) / calls,
+        Kind::Failed if calls > 0.0 && counts.stalls() == 0 => number(counts.failed()) / calls,
         Kind::Refused if calls > 0.0 => number(counts.refused()) / calls,
         _ => share / weight,
     };
@@ -346,6 +349,10 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
         cause: best.first().cloned(),
         others: best.iter().skip(1).cloned().collect(),
         recovering,
+        last_bad: members
+            .iter()
+            .try_fold(0, |last, at| Some(edges[*at].last_bad?.max(last)))
+            .filter(|_| !is_slow),
         edges: members.iter().map(|at| edges[*at].edge.clone()).collect(),
         counts,
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latency;
+use crate::outside::{Host, MAX_HOSTS};
 use crate::reason::Reason;
 
 /// Maximum number of destination zones that are counted per edge. Request attempts to further zones are not counted.
@@ -83,6 +84,9 @@ pub struct Counts {
     /// Number of failures for each instance, by its address, or by its id if it is in another zone. The history does not keep these numbers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub instances: BTreeMap<String, u64>,
+    /// The called hosts. Set only for calls to addresses outside of the mesh.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Host>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -126,7 +130,11 @@ impl Counts {
 
     pub fn is_empty(&self) -> bool {
         let mut numbers = self.numbers().into_iter().chain([self.inconclusive, self.tls_failures]);
-        numbers.all(|number| number == 0) && self.latency.is_empty() && self.zones.is_empty()
+        numbers.all(|number| number == 0)
+            && self.latency.is_empty()
+            && self.zones.is_empty()
+            && self.reasons.is_empty()
+            && self.hosts.is_empty()
     }
 
     pub fn add(&mut self, other: &Self) {
@@ -140,6 +148,7 @@ impl Counts {
         self.tls_failures = self.tls_failures.saturating_add(other.tls_failures);
         other.reasons.iter().for_each(|(reason, calls)| self.add_reason(*reason, *calls));
         other.instances.iter().for_each(|(host, calls)| self.add_instance(host, *calls));
+        other.hosts.iter().for_each(|host| host.add_to(&mut self.hosts));
     }
 
     /// Adds to [`Counts::reasons`].
@@ -191,7 +200,11 @@ impl Counts {
     /// Validates counts received from another process. A name of a zone or an instance has at most 63 bytes.
     pub fn is_valid(&self) -> bool {
         let has_room = self.zones.len() <= MAX_ZONES && self.reasons.len() <= MAX_REASONS + 1 && self.instances.len() <= MAX_INSTANCES;
-        self.latency.is_valid() && has_room && self.zones.keys().chain(self.instances.keys()).all(|name| name.len() <= 63)
+        let has_valid_hosts = self.hosts.len() <= MAX_HOSTS + 1 && self.hosts.iter().all(Host::is_valid);
+        self.latency.is_valid()
+            && has_valid_hosts
+            && has_room
+            && self.zones.keys().chain(self.instances.keys()).all(|name| name.len() <= 63)
     }
 
     /// Returns the increase of the counters since `before`. If the counters of connections or bytes have decreased, Envoy has restarted or
@@ -220,6 +233,16 @@ impl Counts {
             0 => self.connections.saturating_add(self.no_endpoint),
             requests => requests,
         }
+    }
+
+    /// Whether these are the counts of TCP connections, so that their latency is only the time to connect.
+    pub(crate) fn has_connect_time(&self) -> bool {
+        self.requests == 0 && self.connections > 0
+    }
+
+    /// The number of reports in which a pool was [`Reason::Stalled`].
+    pub(crate) fn stalls(&self) -> u64 {
+        self.calls_with(|reason| reason == Reason::Stalled)
     }
 
     /// Calls that failed in the service or on the way to it.

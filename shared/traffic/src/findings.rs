@@ -44,6 +44,9 @@ pub struct DegradedEdge {
     /// The edge's baseline 95th percentile, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usual_p95: Option<f64>,
+    /// The time of the last report with a failed or refused call, in seconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_bad: Option<u64>,
     /// The counts of the last minute. If the trouble began less than a minute ago, they cover only the time since then.
     pub counts: Counts,
     /// The period that `counts` covers, in seconds. `None` means one minute.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! key     tier (1 byte) | shard (1 byte) | begin (8 bytes, big-endian, seconds since 1970)
-//! value   format (1 byte) | LZ4 block of the flows and then of their outcomes, in postcard
+//! value   format (1 byte) | LZ4 block of the flows, then of their outcomes, then of their hosts outside of the mesh, in postcard
 //! ```
 //! The shard is a hash of the called service's name, so a query for one service reads a sixteenth of the rows. Each row contains the names of its
 //! edges, so losing one row does not affect the others.
@@ -14,6 +14,7 @@ use crate::counts::{Counts, Tries};
 use crate::edge::{Callee, Caller, Edge};
 use crate::latency::Latency;
 use crate::ledger::{Flow, MAX_EDGES, MAX_IDENTITIES, Window};
+use crate::outside::Host;
 use crate::picture::Query;
 use crate::reason::Reason;
 
@@ -166,8 +167,13 @@ impl Sums {
             tls_failures: counts.tls_failures,
             reasons: counts.reasons.clone(),
         });
+        let hosts = Vec::from_iter(self.0.values().map(|(counts, _)| &counts.hosts));
         let lists = (records.collect::<Vec<_>>(), outcomes.collect::<Vec<_>>());
-        let plain = postcard::to_stdvec(&lists).expect("texts and numbers can always be written");
+        let plain = match hosts.iter().all(|hosts| hosts.is_empty()) {
+            true => postcard::to_stdvec(&lists),
+            false => postcard::to_stdvec(&(lists, hosts)),
+        };
+        let plain = plain.expect("texts and numbers can always be written");
         [&[FORMAT][..], &lz4_flex::compress_prepend_size(&plain)].concat()
     }
 }
@@ -177,7 +183,9 @@ pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
     let packed = value.strip_prefix(&[FORMAT])?;
     let plain = lz4_flex::decompress_size_prepended(packed).ok()?;
     let (records, rest): (Vec<Record<'_>>, _) = postcard::take_from_bytes(&plain).ok()?;
-    let mut outcomes = postcard::from_bytes::<Vec<OutcomeRecord>>(rest).unwrap_or_default().into_iter();
+    let (outcomes, rest): (Vec<OutcomeRecord>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
+    let mut outcomes = outcomes.into_iter();
+    let mut hosts = postcard::from_bytes::<Vec<Vec<Host>>>(rest).unwrap_or_default().into_iter();
     let flow = |record: Record<'_>| {
         let outcomes = outcomes.next().unwrap_or_default();
         let [mesh, from_zone, from_namespace, workload, kind, zone, namespace, name, port] = record.names.map(str::to_owned);
@@ -188,6 +196,7 @@ pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
             inconclusive: outcomes.inconclusive,
             tls_failures: outcomes.tls_failures,
             reasons: outcomes.reasons,
+            hosts: hosts.next().unwrap_or_default(),
             ..Counts::default()
         };
         for (number, stored) in counts.numbers_mut().into_iter().zip(record.numbers) {

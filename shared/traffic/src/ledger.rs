@@ -177,7 +177,7 @@ impl Series {
         if counts.is_empty() {
             return;
         }
-        if counts.failures() > 0 || counts.refused() > 0 {
+        if counts.failures() > 0 || counts.refused() > 0 || counts.stalls() > 0 {
             self.last_bad = now;
         }
         self.total.add(counts);
@@ -349,6 +349,23 @@ impl Ledger {
     pub fn with_bad_calls(&self, now: u64) -> impl Iterator<Item = (&Arc<Edge>, Recent<'_>)> {
         let edges = self.edges.iter().filter(move |(_, series)| series.last_bad + RECENT > now);
         edges.map(|(edge, series)| (edge, series.recent()))
+    }
+
+    /// The edges whose newest step has a call of at least `milliseconds`.
+    pub fn with_slow_calls(&self, milliseconds: f64) -> impl Iterator<Item = (&Arc<Edge>, Recent<'_>)> {
+        let is_slow = move |series: &Series| {
+            series
+                .recent
+                .back()
+                .is_some_and(|step| step.counts.latency.slower(milliseconds) > 0)
+        };
+        let edges = self.edges.iter().filter(move |(_, series)| is_slow(series));
+        edges.map(|(edge, series)| (edge, series.recent()))
+    }
+
+    /// The time of an edge's last report with a bad call.
+    pub fn last_bad(&self, edge: &Edge) -> Option<u64> {
+        self.edges.get(edge).map(|series| series.last_bad)
     }
 
     /// All edges that had calls in the last hour.

@@ -9,6 +9,7 @@
 //! Calls are counted at the caller: only the caller sees failed connections, and its proxy's token proves its identity.
 
 pub mod alarms;
+pub mod call_log;
 pub mod cause;
 pub mod counts;
 pub mod detector;
@@ -20,9 +21,12 @@ pub mod ledger;
 pub mod monitor;
 pub mod outage;
 pub mod outcome;
+pub mod outside;
 pub mod picture;
+pub mod pool;
 pub mod reason;
 pub mod report;
+pub mod tap;
 pub mod timeline;
 
 pub use counts::Counts;

@@ -166,6 +166,7 @@ impl Monitor {
         let baseline = |watch: Option<&Watch>, edge: &Edge, kind, last: Option<(u64, f64)>| Baseline {
             // An edge without a history keeps the share from before its last outage, because the totals include that outage.
             usual: watch.and_then(|watch| watch.usual(kind)).or(last.map(|(_, usual)| usual)),
+            usual_p95: watch.and_then(Watch::usual_p95),
             needs_good_past: edge.to.is_passthrough(),
             last_end: last.map_or(0, |(end, _)| end),
         };
@@ -179,8 +180,10 @@ impl Monitor {
             );
             !outages.is_empty()
         });
-        for (edge, recent) in ledger.with_bad_calls(now) {
-            for kind in [Kind::Failed, Kind::Refused] {
+        let bad = ledger.with_bad_calls(now).map(|edge| (edge, &[Kind::Failed, Kind::Refused][..]));
+        let slow = ledger.with_slow_calls(outage::SLOW_RISE).map(|edge| (edge, &[Kind::Slow][..]));
+        for ((edge, recent), kinds) in bad.chain(slow) {
+            for &kind in kinds {
                 let known = self
                     .outages
                     .get(edge)
@@ -231,7 +234,8 @@ impl Monitor {
             edge: edge.clone(),
             troubles,
             health: outage_since.map_or_else(|| watch.health(), |since| Health::of_outage(since, worst_since, now)),
-            usual_p95: watch.usual_p95(),
+            usual_p95: outages().find_map(|outage| outage.usual_p95).or_else(|| watch.usual_p95()),
+            last_bad: ledger.last_bad(edge),
             counts: ledger.counts(edge, now, seconds),
             seconds: Some(seconds),
         }
@@ -326,14 +330,25 @@ mod tests {
     /// Simulates 20 calls every two seconds, of which `failed` fail quickly. Returns the monitor, and the seconds at which the edge was
     /// degraded.
     fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Monitor, Vec<u64>) {
+        play_counts(seconds, |second| {
+            requests(failed(second), if failed(second) > 0 { 2.0 } else { 50.0 })
+        })
+    }
+
+    fn requests(status_5xx: u64, milliseconds: f64) -> Counts {
+        let mut counts = Counts {
+            requests: 20,
+            status_5xx,
+            ..Counts::default()
+        };
+        counts.latency.count(milliseconds, 20);
+        counts
+    }
+
+    fn play_counts(seconds: u64, counts: impl Fn(u64) -> Counts) -> (Monitor, Vec<u64>) {
         let (mut ledger, mut lookout, mut troubled) = (Ledger::default(), Monitor::default(), Vec::new());
         for second in (2..seconds).step_by(2) {
-            let mut counts = Counts {
-                requests: 20,
-                status_5xx: failed(second),
-                ..Counts::default()
-            };
-            counts.latency.count(if counts.status_5xx > 0 { 2.0 } else { 50.0 }, 20);
+            let counts = counts(second);
             let report = Report {
                 number: second,
                 clusters: vec![Cluster {
@@ -350,6 +365,41 @@ mod tests {
             troubled.extend(lookout.is_troubled().then_some(second));
         }
         (lookout, troubled)
+    }
+
+    #[test]
+    fn a_fortyfold_latency_is_found_as_quickly_as_an_outage_also_on_a_new_edge() {
+        let slow = |seconds: std::ops::Range<u64>, milliseconds| {
+            let (_, troubled) = play_counts(9000, |second| {
+                requests(0, if seconds.contains(&second) { milliseconds } else { 10.0 })
+            });
+            Vec::from_iter(troubled.iter().map(|second| second - seconds.start))
+        };
+        for begin in [40, 600] {
+            let troubled = slow(begin..begin + 100, 400.0);
+            assert!(matches!(troubled[..], [..=16, .., 100..=124]), "{troubled:?}");
+        }
+        assert!(slow(600..608, 400.0).is_empty() && slow(600..630, 100.0).is_empty());
+        let lasting = slow(600..9000, 400.0);
+        assert!(matches!(lasting.last(), Some(3600..8000)), "it becomes usual: {:?}", lasting.last());
+    }
+
+    #[test]
+    fn a_stalled_pool_is_an_outage_until_answers_come_on_its_old_connections() {
+        let troubled = |others_get| {
+            let counts = |second| {
+                let is_stalled = (100..200).contains(&second);
+                let mut counts = Counts {
+                    received_bytes: if is_stalled { others_get } else { 500 },
+                    ..Counts::default()
+                };
+                counts.add_reason(Reason::Stalled, is_stalled.into());
+                counts
+            };
+            play_counts(400, counts).1
+        };
+        assert!(matches!(troubled(0)[..], [..=116, .., 200..=224]), "{:?}", troubled(0));
+        assert_eq!(troubled(400), [0; 0]);
     }
 
     #[test]

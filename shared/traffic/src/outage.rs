@@ -1,10 +1,12 @@
-//! Detects an outage of an edge within seconds: nearly all of its calls, or a large part of them, fail or are refused.
+//! Detects an outage of an edge within seconds: nearly all of its calls, or a large part of them, fail or are refused. Or nearly all have
+//! become many times slower.
 //!
 //! [`crate::detector`] finds much smaller changes, but needs two minutes of history and two minutes of evidence. This test needs no
 //! history. It looks at *runs*, which are sequences of consecutive steps up to the present. It picks the run in which the bad calls exceed
 //! a threshold share by the most, and requires bad calls in each third of that run.
 use crate::counts::Counts;
 use crate::detector::{Kind, Level, Trouble};
+use crate::latency::Latency;
 use crate::ledger::{RECENT, Recent};
 use crate::reason::Reason;
 
@@ -43,12 +45,21 @@ const EXPECTED_BAD: f64 = 5.0;
 /// permanent rise is not reported as an outage forever.
 const ACCEPTED: u64 = 3600;
 
+/// A call counts as slow if it takes this many times the usual 95th percentile, and at least [`SLOW_RISE`] more.
+const SLOW_FACTOR: f64 = 5.0;
+/// The least rise of a slow call, in milliseconds. A busy machine causes smaller ones.
+pub const SLOW_RISE: f64 = 250.0;
+/// For an edge without a history, the calls that are older than this many seconds give the usual latency.
+const SLOW_RECENT: u64 = 30;
+
 /// An edge's ongoing outage of one kind.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Outage {
     pub trouble: Trouble,
     /// When the outage reached its present extent, in seconds since 1970. This is later than its start if a partial outage became total.
     pub worst_since: u64,
+    /// The 95th percentile of the latency before the outage, in milliseconds. Set only for slow calls.
+    pub usual_p95: Option<f64>,
 }
 
 /// Facts about an edge's past, with which the outage test compares the edge's recent calls.
@@ -56,12 +67,17 @@ pub struct Outage {
 pub struct Baseline {
     /// The usual share of bad calls, if the edge has a history.
     pub usual: Option<f64>,
+    /// The usual 95th percentile of the latency, in milliseconds, if the edge has a history.
+    pub usual_p95: Option<f64>,
     /// Whether failures count as an outage only if earlier calls succeeded. This is for calls to arbitrary addresses outside of the mesh, which often
     /// fail by design.
     pub needs_good_past: bool,
     /// When the edge's last outage ended, in seconds since 1970. Bad calls before that time must not start a new outage.
     pub last_end: u64,
 }
+
+/// The kind of the bad calls, and the usual 95th percentile that slow ones are compared with.
+type Measure = (Kind, Option<f64>);
 
 /// Bad calls and all calls.
 #[derive(Clone, Copy, Debug, Default)]
@@ -74,15 +90,23 @@ struct Tally {
 
 impl Tally {
     #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
-    fn of(kind: Kind, counts: &Counts) -> Self {
-        let bad = if kind == Kind::Refused {
-            counts.refused()
-        } else {
-            counts.failures()
+    fn of((kind, usual_p95): Measure, counts: &Counts) -> Self {
+        let (bad, calls) = match kind {
+            Kind::Refused => (counts.refused(), counts.calls()),
+            // One caller's stalled pool is no outage while others get answers.
+            Kind::Failed if counts.received_bytes > 0 => (counts.failures(), counts.calls().saturating_add(counts.stalls())),
+            Kind::Failed => (
+                counts.failures().saturating_add(counts.stalls()),
+                counts.calls().saturating_add(counts.stalls()),
+            ),
+            Kind::Slow => {
+                let limit = usual_p95.map_or(f64::MAX, |usual| (usual * SLOW_FACTOR).max(usual + SLOW_RISE));
+                (counts.latency.slower(limit), counts.latency.calls())
+            }
         };
         Self {
             bad: bad as f64,
-            calls: counts.calls() as f64,
+            calls: calls as f64,
             denied: counts.calls_with(Reason::is_denial) as f64,
         }
     }
@@ -101,9 +125,34 @@ impl Tally {
 }
 
 /// The tallies of the last two minutes, each with its time, oldest first.
-fn tallies(kind: Kind, recent: Recent<'_>, now: u64) -> Vec<(u64, Tally)> {
+fn tallies(measure: Measure, recent: Recent<'_>, now: u64) -> Vec<(u64, Tally)> {
     let steps = recent.steps.iter().filter(|step| step.begin + RECENT > now);
-    steps.map(|step| (step.begin, Tally::of(kind, &step.counts))).collect()
+    steps.map(|step| (step.begin, Tally::of(measure, &step.counts))).collect()
+}
+
+/// Like [`tallies`], for the end of an outage. A pool opens no connections when it is well again, so a step with answers on its old ones
+/// counts as a good call.
+fn tallies_of_recovery(measure: Measure, recent: Recent<'_>, now: u64) -> Vec<(u64, Tally)> {
+    let mut all = tallies(measure, recent, now);
+    for ((_, tally), step) in all.iter_mut().rev().zip(recent.steps.iter().rev()) {
+        if recent.total.requests == 0 && step.counts.received_bytes > 0 && tally.bad == 0.0 {
+            tally.calls = tally.calls.max(1.0);
+        }
+    }
+    all
+}
+
+/// Returns the 95th percentile of the calls before the last [`SLOW_RECENT`] seconds, if there were enough.
+fn earlier_p95(recent: Recent<'_>, now: u64) -> Option<f64> {
+    let mut newest = Latency::default();
+    let steps = recent.steps.iter().filter(|step| step.begin + SLOW_RECENT > now);
+    steps.for_each(|step| newest.add(&step.counts.latency));
+    recent
+        .total
+        .latency
+        .since(&newest)
+        .filter(|earlier| earlier.calls() >= 20)?
+        .quantile(0.95)
 }
 
 /// Looks for a series of the newest steps whose share of bad calls is at least `share`. If it meets `rule`, returns its start time and its
@@ -132,17 +181,22 @@ fn find_run(steps: &[(u64, Tally)], share: f64, rule: &Rule) -> Option<(u64, Tal
 impl Outage {
     /// Returns the outage that an edge's recent calls show, if any.
     pub fn begin(kind: Kind, recent: Recent<'_>, baseline: Baseline, now: u64) -> Option<Self> {
-        let mut steps = tallies(kind, recent, now);
+        let usual_p95 = match kind {
+            Kind::Slow => Some(baseline.usual_p95.or_else(|| earlier_p95(recent, now))?),
+            Kind::Failed | Kind::Refused => None,
+        };
+        let mut steps = tallies((kind, usual_p95), recent, now);
         steps.retain(|(at, _)| *at >= baseline.last_end);
         let least = |usual: f64| (usual + PARTIAL_RISE).max(2.0 * usual);
         let total = find_run(&steps, TOTAL_SHARE, &TOTAL);
         let (since, run) = total.or_else(|| find_run(&steps, least(baseline.usual.unwrap_or(0.0)), &PARTIAL))?;
-        let all = Tally::of(kind, recent.total);
+        let all = Tally::of((kind, usual_p95), recent.total);
         let own = Tally::sum(steps.iter().filter(|(at, _)| *at >= since));
         let before = (all.calls - own.calls >= LEAST_BEFORE).then(|| ((all.bad - own.bad) / (all.calls - own.calls)).clamp(0.0, 1.0));
         let usual = baseline.usual.or(before);
         let is_never_normal = !baseline.needs_good_past && (kind == Kind::Failed || run.denied * 2.0 > run.bad);
         let is_outage = match usual {
+            _ if kind == Kind::Slow => total.is_some() && run.bad >= LEAST_BEFORE,
             _ if total.is_some() && is_never_normal => true,
             // Ignore a usual share near 0.5. The detector caps the usual share at 0.5, so such a value may come from a history of only bad
             // calls.
@@ -163,6 +217,7 @@ impl Outage {
         is_outage.then_some(Self {
             trouble,
             worst_since: trouble.since,
+            usual_p95,
         })
     }
 
@@ -171,9 +226,9 @@ impl Outage {
         self.trouble.share >= TOTAL_SHARE
     }
 
-    /// Whether the outage is partial, and has lasted so long that the baseline learns from its calls.
+    /// Whether the outage is partial or only slow, and has lasted so long that the baseline learns from its calls.
     pub fn may_become_usual(&self, now: u64) -> bool {
-        now >= self.trouble.since + ACCEPTED && !self.is_total()
+        now >= self.trouble.since + ACCEPTED && (!self.is_total() || self.trouble.kind == Kind::Slow)
     }
 
     /// Whether the outage is over: the calls are as good as before it, or there have been none for two minutes.
@@ -181,7 +236,8 @@ impl Outage {
         let Trouble { kind, share, .. } = self.trouble;
         let learned = baseline.usual.filter(|_| self.may_become_usual(now));
         let usual = learned.unwrap_or(self.trouble.usual).min(0.5);
-        let steps = tallies(kind, recent, now);
+        let usual_p95 = baseline.usual_p95.filter(|_| self.may_become_usual(now)).or(self.usual_p95);
+        let steps = tallies_of_recovery((kind, usual_p95), recent, now);
         // Look at the calls of the last `RECOVERED_SECONDS`, and go further back if there are too few. A total outage needs fewer good
         // calls to show its end than a partial one.
         let mut calls = 0.0;
@@ -196,7 +252,7 @@ impl Outage {
 
 /// Returns the seconds since an edge's last bad call, if enough good calls have followed to show that its trouble is ending.
 pub fn recovering(trouble: &Trouble, recent: Recent<'_>, now: u64) -> Option<u64> {
-    let steps = tallies(trouble.kind, recent, now);
+    let steps = tallies_of_recovery((trouble.kind, None), recent, now);
     let good = steps.iter().rev().take_while(|(_, step)| step.bad == 0.0);
     let seconds = now.saturating_sub(good.clone().last()?.0);
     let is_proven = trouble.kind != Kind::Slow && seconds >= 2 * STEP && Tally::sum(good).calls * trouble.share >= EXPECTED_BAD;
@@ -218,6 +274,7 @@ mod tests {
         let (mut steps, mut total, mut outage, mut changes) = (VecDeque::new(), Counts::default(), None::<Outage>, Vec::new());
         let mut baseline = Baseline {
             usual: None,
+            usual_p95: None,
             needs_good_past: false,
             last_end: 0,
         };

@@ -113,16 +113,16 @@ impl<'a> Counter<'a> {
     }
 }
 
-fn is_service(cluster: &str) -> bool {
+pub(crate) fn is_service(cluster: &str) -> bool {
     cluster.starts_with("kri_")
 }
 
-fn has(flags: &str, wanted: &[&str]) -> bool {
+pub(crate) fn has(flags: &str, wanted: &[&str]) -> bool {
     flags.split(',').any(|flag| wanted.contains(&flag))
 }
 
 /// Classifies a request. `status` is 0 if no response began. For a gRPC call without a status, Envoy derives one from the HTTP status.
-fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> Outcome {
+pub(crate) fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> Outcome {
     const SWITCHING_PROTOCOLS: u16 = 101;
     const UNAVAILABLE: u64 = 14;
     let reason = match status {
@@ -151,7 +151,7 @@ fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> O
 
 /// Classifies a TCP connection. Envoy sets a response flag for a failed connection attempt even if a retry succeeds. So only the close
 /// reason shows that all attempts failed.
-fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> Outcome {
+pub(crate) fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> Outcome {
     // Match only a prefix, because Envoy misspells the reason as `tcp_initializion_failure`.
     if close.starts_with("tcp_initializ") {
         return Outcome::Unconnected(match () {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::counts::{Counts, Tries};
 use crate::edge::{Callee, Caller, Edge};
 use crate::ledger::{Flow, RECENT, Window};
+use crate::outside::Host;
 use crate::reason::{self, ReasonCount};
 
 /// Default number of edges in a response.
@@ -158,6 +159,9 @@ pub struct EdgeFigures {
     /// Attempts by destination zone. Set only for a service of several zones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, Tries>,
+    /// The called hosts, if the edge leads to `passthrough`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Host>,
 }
 
 /// The calls to a service from all callers.
@@ -206,6 +210,9 @@ pub struct Figures {
     /// Latency percentiles. `None` if no call has a measured time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Milliseconds>,
+    /// Whether the calls are TCP connections. `latency` is then the time to connect, and says nothing about the queries inside.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub connect_time: bool,
     /// Connections that are open now.
     pub open: u64,
     pub sent_bytes: u64,
@@ -266,6 +273,7 @@ impl Figures {
                 no_endpoint: counts.no_endpoint,
             },
             latency: latency.map(|((p50, p95), p99)| Milliseconds { p50, p95, p99 }),
+            connect_time: counts.has_connect_time(),
             open,
             sent_bytes: counts.sent_bytes,
             received_bytes: counts.received_bytes,
@@ -308,6 +316,8 @@ struct Sum {
     /// A correction, in calls per second, that is added to the rate computed over the whole window. It is needed because an edge whose
     /// calls began within the window has its rate computed over that shorter time.
     extra_rate: f64,
+    /// Whether any of the edges had HTTP requests.
+    has_requests: bool,
 }
 
 impl Sum {
@@ -316,6 +326,7 @@ impl Sum {
         let rate = |seconds| ratio(flow.counts.calls(), seconds);
         self.extra_rate += rate(flow.seconds.unwrap_or(seconds).min(seconds)) - rate(seconds);
         self.counts.add_calls(&flow.counts);
+        self.has_requests |= flow.counts.requests > 0;
         self.open = self.open.saturating_add(flow.open);
     }
 
@@ -336,11 +347,12 @@ impl Sum {
     fn figures(&self, seconds: u64) -> Figures {
         let mut figures = Figures::of(&self.counts, self.open, seconds);
         figures.calls_per_second += self.extra_rate;
+        figures.connect_time = !self.has_requests && self.counts.connections > 0;
         figures
     }
 }
 
-fn sorted<T>(mut all: Vec<T>, options: ListOptions, figures: impl Fn(&T) -> &Figures) -> Vec<T> {
+pub(crate) fn sorted<T>(mut all: Vec<T>, options: ListOptions, figures: impl Fn(&T) -> &Figures) -> Vec<T> {
     all.sort_by(|a, b| {
         let (a, b) = (figures(a).rank(options.sort), figures(b).rank(options.sort));
         b.0.total_cmp(&a.0).then(b.1.total_cmp(&a.1))
@@ -374,6 +386,7 @@ impl TrafficSummary {
                 edge: flow.edge.clone(),
                 figures: Figures::of(&flow.counts, flow.open, flow.seconds.unwrap_or(seconds).min(seconds)),
                 zones: flow.counts.zones.clone(),
+                hosts: flow.counts.hosts.clone(),
             })
             .collect();
         let services: Vec<ServiceFigures> = services

@@ -36,6 +36,8 @@ pub enum Reason {
     Timeout,
     /// The caller disconnected before the response began.
     Abandoned,
+    /// A pool of TCP connections keeps sending, and gets nothing back. It counts once in each report, because Envoy sees no queries.
+    Stalled,
     /// The response began, but did not complete.
     BrokeOff,
     /// The other side closed the connection or the stream without a response.
@@ -53,9 +55,10 @@ pub enum Reason {
 }
 
 /// The reasons without a status, each with its word in JSON and its description.
-const PLAIN: [(Reason, &str, &str); 9] = [
+const PLAIN: [(Reason, &str, &str); 10] = [
     (Reason::Timeout, "timeout", "timed out"),
     (Reason::Abandoned, "abandoned", "got no answer before the caller gave up"),
+    (Reason::Stalled, "stalled", "sent data on open connections and got nothing back"),
     (Reason::BrokeOff, "brokeOff", "broke off during the answer"),
     (Reason::Closed, "closed", "were closed without an answer"),
     (Reason::NoEndpoint, "noEndpoint", "had no endpoint"),

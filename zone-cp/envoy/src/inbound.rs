@@ -90,6 +90,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
         direction: Direction::Inbound,
         tls_inspector,
         crosses_zones: true,
+        logs_outside: false,
         first_bytes: None,
         pipe: None,
         public: None,

@@ -177,6 +177,7 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
         delays_tcp_routes: stream.is_some_and(|stream| stream.delays_tcp_routes),
         lacks_route_filters: stream.is_some_and(|stream| stream.lacks_route_filters),
         counts_outcomes: stream.is_some_and(|stream| stream.counts_outcomes),
+        has_call_log: stream.is_some_and(|stream| stream.has_call_log),
         has_ipv6: stream.is_some_and(|stream| stream.has_ipv6),
         demand,
         redirected,
@@ -242,6 +243,8 @@ struct Builder<'a> {
     has_edge_socket_options: bool,
     /// Whether the proxy's listeners count the outcome of each call that it makes.
     counts_outcomes: bool,
+    /// Whether the sidecar process reads a log of the calls.
+    has_call_log: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     delays_tcp_routes: bool,
     /// Whether the proxy's Envoy is too old to run HTTP filters that a route configuration brings.
@@ -286,7 +289,9 @@ impl Builder<'_> {
     /// Makes these chains count the outcome of each call, if the proxy reads such counters. `listener` names the destination of the calls.
     fn count_calls(&self, listener: &str, chains: &mut [FilterChain]) {
         if self.counts_outcomes {
-            chains.iter_mut().for_each(|chain| chain.handler.count_as(listener));
+            chains
+                .iter_mut()
+                .for_each(|chain| chain.handler.count_as(listener, self.has_call_log));
         }
     }
 

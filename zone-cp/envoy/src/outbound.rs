@@ -131,6 +131,7 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
         direction: Direction::Outbound,
         tls_inspector: false,
         crosses_zones: false,
+        logs_outside: false,
         first_bytes: None,
         pipe: None,
         public: None,

@@ -117,6 +117,7 @@ fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatu
             encryption: config.encryption.clone(),
             events: config.events.clone(),
             login: config.login.clone(),
+            links: config.links.clone(),
             addresses: vec![config.api.address, config.dp_server.address],
         };
         let cluster = match config.kubernetes.enabled {

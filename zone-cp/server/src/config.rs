@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use ursa_model::{Resource, ZoneName};
 use ursa_plane::commands::{NodeConfig, NodeSettings};
-use ursa_plane::config::{Cluster, Encryption, Events, History, Listen, Login, Node, Store, Tls};
+use ursa_plane::config::{Cluster, Encryption, Events, History, Links, Listen, Login, Node, Store, Tls};
 use ursa_runtime::{
     address::{self, host_port},
     config, telemetry,
@@ -40,6 +40,8 @@ pub struct Config {
     pub store: Store,
     pub api: Listen,
     pub login: Login,
+    /// Links to logs, traces and dashboards, which the GUI shows beside a service.
+    pub links: Links,
     /// The server for proxies: bootstrap and xDS.
     pub dp_server: Listen,
     /// Service discovery for Prometheus, plain HTTP. Default: port 5676 at the address of `dp_server`; off in Kubernetes.
@@ -132,6 +134,7 @@ impl Default for Config {
             store: Store::default(),
             api: Listen::everywhere(5682),
             login: Login::default(),
+            links: Links::default(),
             dp_server: Listen::everywhere(5678),
             monitoring: None,
             diagnostics: Listen::everywhere(5680),
@@ -167,6 +170,7 @@ impl Config {
         self.traffic.validate(&mut problems);
         self.vault.validate(&mut problems);
         self.login.validate(&mut problems);
+        self.links.validate(&mut problems);
         self.store.validate(&mut problems);
         self.encryption.validate(&mut problems);
         for address in &self.global.addresses {

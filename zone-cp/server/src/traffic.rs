@@ -168,7 +168,13 @@ impl Traffic {
         self.is_enabled
     }
 
-    fn caller(&self, dataplane: &Resource) -> Caller {
+    /// Returns the workloads that have called a service in the last hour. `service` is `NAME` or `NAME.NAMESPACE`.
+    pub(crate) fn callers_of(&self, mesh: &str, service: &str) -> BTreeSet<Caller> {
+        let is_wanted = |edge: &&Arc<Edge>| edge.mesh == mesh && ursa_traffic::tap::names(service, &edge.to.name, &edge.to.namespace);
+        self.ledger.lock().edges().filter(is_wanted).map(|edge| edge.from.clone()).collect()
+    }
+
+    pub(crate) fn caller(&self, dataplane: &Resource) -> Caller {
         Caller {
             zone: self.zone.to_string(),
             namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),

@@ -153,6 +153,8 @@ pub struct NewStream {
     /// Whether Envoy should count the outcomes of calls. It is true only if the sidecar process reads those counters and this zone counts
     /// calls. Counting changes the listeners, so it stays off for proxies that do not need it.
     pub counts_outcomes: bool,
+    /// Whether the sidecar process reads a log of the calls, and can turn it on in its Envoy.
+    pub has_call_log: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     pub delays_tcp_routes: bool,
     /// Whether the proxy's Envoy is too old to run HTTP filters that a route configuration brings.

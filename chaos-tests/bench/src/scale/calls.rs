@@ -3,6 +3,7 @@
 //! The benchmark reports latencies and rates relative to the same call without proxies, and the CPU time of each Envoy. Each
 //! compared policy has its own mesh, and the meshes are measured in turn.
 pub(super) mod path;
+mod tap;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -77,7 +78,8 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         let named = paths.iter().map(|(name, _)| name.as_str()).zip(through);
         report_results(&format!("{callers} at a time"), direct, named.collect(), report);
     }
-    Ok(())
+    let (_, first) = paths.first().context("there is no mesh")?;
+    tap::run(first, 2 * options.rounds + 1, report).await
 }
 
 fn read_policy(file: &Path) -> anyhow::Result<Value> {

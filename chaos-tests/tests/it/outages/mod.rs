@@ -8,9 +8,11 @@
 //! - A rollout of a change that causes the outage must be rolled back.
 mod applications;
 mod changes;
+mod databases;
 mod harmless;
 pub mod mesh;
 mod network;
 mod notifications;
 mod support_bundle;
+mod tap;
 pub mod verdicts;

@@ -1,9 +1,11 @@
 //! Follows events or a watched list as server-sent events. After a lost connection it reconnects and resumes without a gap.
 //! Source: <https://html.spec.whatwg.org/multipage/server-sent-events.html>.
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 use serde_json::Value;
+use ursa_runtime::lease::Deadline;
 use ursa_runtime::{Backoff, CancellationToken};
 
 use super::{Attempt, AttemptError, Client};
@@ -68,15 +70,30 @@ impl Reader {
 impl Client {
     /// Calls `take` for every event. Returns only when `take` fails or the control plane refuses the request.
     pub fn follow(&mut self, path: &str, mut take: impl FnMut(&Value) -> Result<()>) -> Result<()> {
+        self.follow_until(path, None, |event| event.map_or(Ok(()), &mut take).map(ControlFlow::Continue))
+    }
+
+    /// Like [`Client::follow`], but also returns when `take` breaks, or with the first event after `end`. `take` gets `None` when a
+    /// connection has ended. Fails if there is no connection at `end`.
+    pub fn follow_until(
+        &mut self,
+        path: &str,
+        end: Option<Deadline>,
+        mut take: impl FnMut(Option<&Value>) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        let is_over = || end.is_some_and(|end| end.has_passed());
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
         let mut last = String::new();
         let mut connected = false;
         loop {
             let ended = self.follow_once(path, &mut last, &mut |event| {
                 backoff.reset();
-                take(event)
+                take(Some(event)).map(|flow| if is_over() { ControlFlow::Break(()) } else { flow })
             });
             match ended {
+                Err(AttemptError::Fatal(error) | AttemptError::Retry(error) | AttemptError::Unavailable(error)) if is_over() => {
+                    return Err(error);
+                }
                 // The control plane was reachable before and is now unavailable, for example during a leader election. Keep retrying.
                 Err(AttemptError::Fatal(error)) if connected && error.exit() == Exit::Unreachable => {}
                 Err(AttemptError::Fatal(error)) => return Err(error),
@@ -87,15 +104,21 @@ impl Client {
                     return Err(error);
                 }
                 Err(AttemptError::Retry(_) | AttemptError::Unavailable(_)) => {}
-                Ok(()) => connected = true,
+                Ok(flow) if flow.is_break() || take(None)?.is_break() => return Ok(()),
+                Ok(_) => connected = true,
             }
             self.addresses.rotate_left(1);
             self.runtime.block_on(backoff.wait(&CancellationToken::new()));
         }
     }
 
-    /// Reads the stream over one connection. Returns `Ok` if the connection was established and then ended.
-    fn follow_once(&self, path: &str, last: &mut String, take: &mut dyn FnMut(&Value) -> Result<()>) -> Attempt<()> {
+    /// Reads the stream over one connection. Returns `Continue` if the connection was established and then ended.
+    fn follow_once(
+        &self,
+        path: &str,
+        last: &mut String,
+        take: &mut dyn FnMut(&Value) -> Result<ControlFlow<()>>,
+    ) -> Attempt<ControlFlow<()>> {
         let headers = [("accept", "text/event-stream"), ("last-event-id", last.as_str())];
         let request = self.request(&Method::GET, path, None, &headers)?;
         let mut connection = self.connect()?;
@@ -104,24 +127,26 @@ impl Client {
             if answer.status() == StatusCode::GONE && !last.is_empty() {
                 // The server cannot resume from the last message, so the next connection starts from the beginning.
                 last.clear();
-                return Ok(());
+                return Ok(ControlFlow::Continue(()));
             }
             if !answer.status().is_success() {
                 let (head, body) = connection.whole(answer, SILENCE).await?;
-                return self.read(&head, &body).map(|_| ());
+                return self.read(&head, &body).map(|_| ControlFlow::Continue(()));
             }
             let mut reader = Reader::default();
             while let Ok(Some(piece)) = connection.piece(&mut answer, SILENCE).await {
                 for event in reader.take(&piece).map_err(AttemptError::Fatal)? {
                     // The server ends the stream with this message. The next connection resumes after the last event.
                     if event.kind == "end" {
-                        return Ok(());
+                        return Ok(ControlFlow::Continue(()));
                     }
-                    take(&event.data).map_err(AttemptError::Fatal)?;
+                    if take(&event.data).map_err(AttemptError::Fatal)?.is_break() {
+                        return Ok(ControlFlow::Break(()));
+                    }
                     *last = event.id;
                 }
             }
-            Ok(())
+            Ok(ControlFlow::Continue(()))
         };
         self.runtime.block_on(work)
     }

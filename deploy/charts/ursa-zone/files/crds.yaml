@@ -6868,13 +6868,14 @@ spec:
                       description: The actions that the rule allows.
                       items:
                         description: |-
-                          One of CREATE, UPDATE, DELETE, READ, GENERATE_DATAPLANE_TOKEN, GENERATE_USER_TOKEN, GENERATE_ZONE_TOKEN, GENERATE_ZONE_CP_TOKEN, VIEW_CONFIG_DUMP, VIEW_STATS, VIEW_CLUSTERS, VIEW_CONTROL_PLANE_METADATA.
+                          One of CREATE, UPDATE, DELETE, READ, GENERATE_DATAPLANE_TOKEN, GENERATE_USER_TOKEN, GENERATE_ZONE_TOKEN, GENERATE_ZONE_CP_TOKEN, VIEW_CONFIG_DUMP, VIEW_STATS, VIEW_CLUSTERS, VIEW_CONTROL_PLANE_METADATA, TAP.
                           - READ: Read resources of kinds that are not readable by everyone.
                           - GENERATE_ZONE_CP_TOKEN: Kong Mesh's older name for `GenerateZoneToken`.
                           - VIEW_CONFIG_DUMP: Full access to a running proxy: its configuration, statistics, clusters and log level.
                           - VIEW_STATS: The statistics of a running proxy.
                           - VIEW_CLUSTERS: The clusters of a running proxy.
                           - VIEW_CONTROL_PLANE_METADATA: The configuration of the control plane.
+                          - TAP: The single calls to a service, with their paths.
                         type: string
                       type: array
                     mesh:

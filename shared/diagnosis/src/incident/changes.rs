@@ -260,13 +260,19 @@ impl History<'_> {
     }
 
     /// Explains an alarm whose possible cause has been undone, unless the calls have gone on failing since then.
-    fn undone(&self, alarm: &Alarm, cause: &Cause, edits: &[Edit]) -> Option<Judgement> {
+    fn undone(&self, alarm: &mut Alarm, cause: &Cause, edits: &[Edit]) -> Option<Judgement> {
         let last = edits.iter().filter_map(|edit| self.last_change(edit)).map(|last| last.at.0).max()?;
         let subject = match edits.iter().find_map(|edit| edit.rollout.as_ref()) {
             Some(rollout) => format!("rollout {}", rollout.name()),
             None => title(&cause.revision),
         };
         let names = listed(edits.iter().map(Edit::title));
+        // Callers that have stopped cannot show a recovery. But no call has failed after the change's effect, so nothing else is to blame.
+        let last_bad = alarm
+            .last_bad
+            .map(|at| at.saturating_mul(1000))
+            .filter(|at| *at <= last + AFTERMATH / 2 && last + AFTERMATH <= self.now.0);
+        alarm.recovering = alarm.recovering.or(last_bad.map(|at| (self.now.0 - at) / 1000));
         let (blame, reason, advice) = match alarm.recovering {
             Some(_) => (Blame::Change, format!("{subject} ({names}) has been undone"), ""),
             None if last + AFTERMATH > self.now.0 => {

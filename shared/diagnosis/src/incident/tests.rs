@@ -60,6 +60,7 @@ fn outage(mesh: &Mesh, unchanged: u64, kind: Kind, reason: Reason) -> Evidence {
     };
     let findings = Findings {
         edges: vec![DegradedEdge {
+            last_bad: None,
             edge,
             troubles: vec![trouble],
             health: Health::of_outage(since, since, since + 60),
@@ -244,6 +245,9 @@ fn the_harmful_change_is_found_among_harmless_ones_for_as_long_as_it_is_in_effec
         (found.blame, found.reason.contains("undone"))
     };
     assert_eq!(explained(&evidence), (Blame::Application, false), "the calls have gone on failing");
+    findings(&mut evidence).edges[0].last_bad = Some(SECONDS + 4);
+    assert_eq!(explained(&evidence), (Blame::Change, true), "the calls have stopped");
+    assert!(!of(&evidence).alarms[0].is_acute());
     evidence.now = Timestamp(NOW.0 + 5_000);
     assert_eq!(explained(&evidence), (Blame::Unknown, true));
     findings(&mut evidence).edges[0].troubles[0].recovering = Some(4);

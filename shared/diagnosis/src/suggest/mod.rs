@@ -1,4 +1,4 @@
-//! Suggests settings from the observed calls of a mesh: [`permissions()`], [`timeouts()`] and [`reachable_backends`]. It does no I/O. A suggestion is a
+//! Suggests settings from the observed calls of a mesh: [`permissions()`], [`timeouts()`], [`external()`] and [`reachable_backends`]. It does no I/O. A suggestion is a
 //! resource that can be applied, with notes for the user who reviews it.
 
 use serde::{Deserialize, Serialize};
@@ -9,12 +9,14 @@ use ursa_traffic::{Callee, Edge, picture::Missing};
 
 use crate::{evidence::callee, why::MeshState};
 
+mod external;
 mod permissions;
 mod reachable;
 #[cfg(test)]
 mod tests;
 mod timeouts;
 
+pub use external::external;
 pub use permissions::permissions;
 pub use reachable::reachable_backends;
 pub use timeouts::timeouts;

@@ -15,7 +15,7 @@ use ursa_model::{
 };
 use ursa_policy::{Backend, Matched, Parsed, identity};
 use ursa_state::Catalog;
-use ursa_traffic::Edge;
+use ursa_traffic::{Callee, Edge};
 
 pub(super) use crate::listed;
 use crate::{
@@ -83,9 +83,14 @@ impl<'a> MeshState<'a> {
     /// Returns a proxy that makes the calls of an edge, and the port that it calls.
     pub(crate) fn ends_of(&self, edge: &Edge) -> Option<(&Arc<Parsed<Dataplane>>, Backend<'_>)> {
         let caller = self.proxies.iter().find(|proxy| evidence::caller(&proxy.resource) == edge.from)?;
-        let named = self.picture.destinations.named(&edge.to.name).iter();
+        Some((caller, self.port_of(&edge.to)?))
+    }
+
+    /// Returns the port that the traffic statistics call `callee`.
+    pub(super) fn port_of(&self, callee: &Callee) -> Option<Backend<'_>> {
+        let named = self.picture.destinations.named(&callee.name).iter();
         let mut ports = named.flat_map(|destination| destination.ports().iter().map(move |port| Backend { destination, port }));
-        Some((caller, ports.find(|port| evidence::callee(port.kri()) == edge.to)?))
+        ports.find(|port| evidence::callee(port.kri()) == *callee)
     }
 
     /// The zone of a resource, or an empty string if it is unknown.

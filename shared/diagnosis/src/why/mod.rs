@@ -38,6 +38,7 @@ mod request;
 mod routes;
 #[cfg(test)]
 pub(crate) mod tests;
+pub mod ways;
 mod zone_copies;
 mod zones;
 
@@ -185,6 +186,8 @@ pub struct CallEndpoints {
     pub limits: String,
     /// Whether the user asked about one path. The traffic statistics count all paths together.
     pub names_path: bool,
+    /// Whether the port is plain TCP, so that the statistics count connections.
+    pub is_tcp: bool,
 }
 
 impl CallEndpoints {
@@ -310,6 +313,7 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
         edge,
         timeouts: calls::timeouts(&matched, &kri),
         limits: calls::limits(&matched, trail.backends.first().unwrap_or(&kri)),
+        is_tcp: !found.backend.port.is_http_like(),
         names_path: request.path.is_some(),
         caller: caller.resource.clone(),
         cluster: kri.to_string(),

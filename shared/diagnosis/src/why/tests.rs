@@ -9,6 +9,7 @@ use super::{CallQuery, Explanation, Finding, Step, Verdict, ZoneReports, explain
 mod cluster;
 mod evidence;
 mod following;
+mod pages;
 
 pub(crate) const NOW: Timestamp = Timestamp(1_800_000_000_000);
 const EARLIER: &str = "2026-12-01T00:00:00Z";

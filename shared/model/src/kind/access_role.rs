@@ -1,6 +1,6 @@
 //! AccessRole and AccessRoleBinding: the permissions of users who are not administrators. Anything that no role allows is denied.
 //!
-//! The schema follows Kong Mesh (<https://developer.konghq.com/mesh/rbac/>), without its selectors for Kuma 2 policies. Ursa adds `READ` and the
+//! The schema follows Kong Mesh (<https://developer.konghq.com/mesh/rbac/>), without its selectors for Kuma 2 policies. Ursa adds `READ`, `TAP` and the
 //! `VIEW_` accesses. It also requires rules to name secrets and roles explicitly, because a user who may change them can become an administrator.
 //! Each control plane has its own roles; they are not synced.
 
@@ -68,6 +68,8 @@ pub enum Access {
     ViewClusters,
     /// The configuration of the control plane.
     ViewControlPlaneMetadata,
+    /// The single calls to a service, with their paths.
+    Tap,
 }
 
 impl Access {

@@ -23,6 +23,7 @@ use ursa_runtime::{Backoff, CancellationToken};
 use super::client::{Client, Failure, Session, reason};
 use super::exchange::{self, Exchange};
 use crate::admin::Admin;
+use crate::call_log::Taps;
 use crate::readiness::Phase;
 use crate::token::Token;
 
@@ -88,6 +89,7 @@ pub struct AdminRelay {
     name: String,
     token: Token,
     instance: String,
+    taps: Taps,
 }
 
 impl AdminRelay {
@@ -99,7 +101,13 @@ impl AdminRelay {
             name: name.to_owned(),
             token,
             instance: instance.to_owned(),
+            taps: Taps::default(),
         }
+    }
+
+    /// Lets `taps` answer the zone's requests for single calls.
+    pub(crate) fn with_taps(self, taps: Taps) -> Self {
+        Self { taps, ..self }
     }
 
     /// Relays admin queries from the time that Envoy starts until `cancel` fires. Reconnects whenever the connection to the control plane
@@ -152,15 +160,18 @@ impl Exchange for AdminRelay {
                 status => return Failure::Status(status, reason(&body)).into(),
             };
             pause.reset();
-            if let Err(failure) = reply(&mut session, admin, &question).await {
+            let answer = match question.path.split_once('?') {
+                Some((ursa_traffic::tap::ROUTE, query)) => self.taps.answer(admin, query).await,
+                _ => ask(admin, &question).await,
+            };
+            if let Err(failure) = reply(&mut session, &question, answer).await {
                 return failure.into();
             }
         }
     }
 }
 
-async fn reply(session: &mut Session, admin: &Admin, question: &AdminQuery) -> Result<(), Failure> {
-    let (status, body) = ask(admin, question).await;
+async fn reply(session: &mut Session, question: &AdminQuery, (status, body): (StatusCode, Bytes)) -> Result<(), Failure> {
     let id: String = question.id.chars().filter(char::is_ascii_alphanumeric).collect();
     let path = format!("{ANSWERS}/{id}?status={}", status.as_u16());
     let sent = within(ANSWER_DEADLINE, session.post(&path, body, MAX_QUESTION)).await;

@@ -2,7 +2,7 @@
 //!
 //! Only changes are sent. While the control plane is unreachable, nothing is lost or queued: the next report covers the longer period.
 //! A report with calls is always followed by another one, so that the control plane can tell a late report from a time without calls.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,14 +11,16 @@ use http::StatusCode;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::warn;
-use ursa_runtime::lease::within;
+use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
-use ursa_traffic::outcome::Outcome;
+use ursa_traffic::outcome::{Outcome, PASSTHROUGH};
+use ursa_traffic::pool::{Pool, Reading};
 use ursa_traffic::report::{Cluster, MAX_INTERVAL_SECONDS, Received, Report, limit};
 
 use super::client::{Client, Failure, Session, reason};
 use super::exchange::{self, Exchange};
 use crate::admin::Admin;
+use crate::call_log::OutsideHosts;
 use crate::counters::{self, Total, Totals};
 use crate::readiness::Phase;
 use crate::token::Token;
@@ -36,6 +38,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(MAX_INTERVAL_SECONDS);
 const READ_TIME_FACTOR: u32 = 180;
 /// Number of failed or refused calls to one service, in one report, from which the service counts as failing.
 const FAILING: u64 = 5;
+/// Interval at which the hosts with open connections to the outside are listed.
+const OPEN_HOSTS: Duration = Duration::from_secs(20);
 /// Timeout of a report request.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum response size.
@@ -86,6 +90,9 @@ struct State {
     postponed: BTreeSet<String>,
     /// Names of the Envoy clusters whose MeshServices fail over to other zones. The control plane provides this list.
     joined: BTreeSet<String>,
+    /// The test for a hung service, for each cluster of a TCP port.
+    pools: BTreeMap<String, Pool>,
+    outside: OutsideHosts,
 }
 
 impl State {
@@ -112,9 +119,25 @@ impl State {
         // Report open connections periodically, even without changes. Otherwise the control plane stops counting them as open.
         let mut is_due = seconds >= REPEAT_SECONDS;
         let began = self.read.replace(at);
+        let period = began.map_or(INTERVAL, |began| at.duration_since(began));
+        let mut hosts = self.outside.take();
+        if !hosts.is_empty() {
+            now.entry(PASSTHROUGH.to_owned()).or_default();
+        }
+        self.pools.retain(|name, _| now.contains_key(name));
         let clusters = now.iter_mut().filter_map(|(name, total)| {
             let before = self.known.get(name);
-            let counts = total.since(before.unwrap_or(&Total::default()), name);
+            let mut counts = total.since(before.unwrap_or(&Total::default()), name);
+            if name == PASSTHROUGH {
+                counts.hosts = std::mem::take(&mut hosts);
+            } else if total.is_tcp() {
+                let reading = Reading {
+                    seconds: period.as_secs_f64(),
+                    open: total.open(),
+                    brief: total.brief.saturating_sub(before.map_or(0, |before| before.brief)),
+                };
+                self.pools.entry(name.clone()).or_default().judge(&mut counts, reading);
+            }
             is_due |= !counts.is_empty() || before.is_some_and(|before| before.open() != total.open());
             (!counts.is_empty() || total.open() > 0).then(|| Cluster {
                 name: name.clone(),
@@ -146,7 +169,7 @@ impl State {
 
 impl Traffic {
     /// Creates the traffic reporter for the proxy `name`. `instance` identifies this proxy process, and changes with every restart.
-    pub fn new(client: Client, mesh: &str, name: &str, token: Token, instance: &str) -> Self {
+    pub fn new(client: Client, mesh: &str, name: &str, token: Token, instance: &str, outside: OutsideHosts) -> Self {
         let report = Report {
             mesh: mesh.to_owned(),
             name: name.to_owned(),
@@ -157,7 +180,10 @@ impl Traffic {
             client,
             report,
             token,
-            state: State::default(),
+            state: State {
+                outside,
+                ..State::default()
+            },
             has_warned: false,
         }
     }
@@ -200,8 +226,11 @@ impl Exchange for Traffic {
     }
 
     async fn talk(&mut self, mut session: Session, admin: &Admin, pause: &mut Backoff) -> Interruption {
-        let mut read_before = Duration::ZERO;
+        let (mut read_before, mut open_hosts) = (Duration::ZERO, Deadline::after(OPEN_HOSTS));
         loop {
+            if open_hosts.has_passed() && self.state.outside.add_open(admin).await.is_ok() {
+                open_hosts.renew(OPEN_HOSTS);
+            }
             let begun = Instant::now();
             if self.state.unconfirmed.is_none() {
                 match counters::read(admin, &self.state.joined, &self.state.known).await {

@@ -206,6 +206,7 @@ mod tests {
             cpuset_threads: false,
             guarded: false,
             epoch: None,
+            call_log: None,
         };
         let process = Command::new(program).args(launch.arguments()).spawn().unwrap();
         // The process exists a moment before its arguments are visible.

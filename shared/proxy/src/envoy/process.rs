@@ -51,6 +51,8 @@ pub struct Launch {
     pub guarded: bool,
     /// Set if Envoy takes part in hot restarts.
     pub epoch: Option<Epoch>,
+    /// The pipe of the [`crate::call_log`], which becomes Envoy's standard input.
+    pub call_log: Option<Arc<std::fs::File>>,
 }
 
 /// An Envoy's place in a series of hot restarts.
@@ -99,6 +101,10 @@ impl Launch {
             "--log-path".into(),
             self.log.path().into(),
         ]);
+        if self.call_log.is_some() {
+            // By default, a line waits for up to ten seconds.
+            arguments.extend(["--file-flush-interval-msec".into(), "1000".into()]);
+        }
         if let Some(levels) = &self.component_log_level {
             arguments.extend(["--component-log-level".into(), levels.into()]);
         }
@@ -125,9 +131,10 @@ impl Launch {
             Command::new(&self.envoy)
         };
         let log = self.log.open()?;
+        let call_log = self.call_log.as_deref().map(std::fs::File::try_clone).transpose()?;
         command
             .args(self.arguments())
-            .stdin(Stdio::null())
+            .stdin(call_log.map_or_else(Stdio::null, Stdio::from))
             .stdout(log.try_clone()?)
             .stderr(log)
             .process_group(0);
@@ -296,6 +303,7 @@ mod tests {
             cpuset_threads: true,
             guarded: false,
             epoch: None,
+            call_log: None,
         }
     }
 

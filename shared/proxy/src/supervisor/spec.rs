@@ -56,6 +56,8 @@ pub struct ProxySpec {
     pub transparent_proxy: Option<TransparentProxy>,
     /// Port of our resolver for names of the mesh, if there is one.
     pub dns_port: Option<u16>,
+    /// The pipe of the [`crate::call_log`], if this process reads it.
+    pub call_log: Option<std::sync::Arc<std::fs::File>>,
 }
 
 impl ProxySpec {
@@ -77,6 +79,7 @@ impl ProxySpec {
             max_memory_bytes: 0,
             transparent_proxy: None,
             dns_port: None,
+            call_log: None,
         }
     }
 
@@ -92,6 +95,7 @@ impl ProxySpec {
             (ON_DEMAND, !self.bind_outbounds),
             (token::FEATURE, true),
             (ursa_traffic::outcome::FEATURE, true),
+            (ursa_traffic::call_log::FEATURE, self.call_log.is_some()),
         ]
         .into_iter()
         .filter(|(_, on)| *on)

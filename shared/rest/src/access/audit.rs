@@ -1,4 +1,4 @@
-//! The audit log: tracing events with target `audit`, one line for every write, token use and denied request. Each has the user, the
+//! The audit log: tracing events with target `audit`, one line for every write, tap, token use and denied request. Each has the user, the
 //! address, the action and the revision, and never a token or a secret.
 
 use std::{fmt, net::SocketAddr};
@@ -90,4 +90,33 @@ pub(crate) fn token_issued(
         target: TARGET, event = "token_issued", user = %caller.user.name, peer = %Address(caller.peer), %kind, subject, issued = jti, %expires,
         revision
     );
+}
+
+/// A running tap. Dropping it logs its end.
+pub(crate) struct Tap {
+    user: String,
+    id: u64,
+}
+
+impl Tap {
+    /// Logs that a user has begun a tap, and records an event.
+    pub(crate) fn start(caller: &Caller, request: &ursa_traffic::tap::Request, events: &Recorder) -> Self {
+        let (user, mesh, service) = (caller.user.name.clone(), &request.mesh, &request.service);
+        info!(
+            target: TARGET, event = "tap_started", %user, jti = caller.jti.as_deref().unwrap_or_default(), peer = %Address(caller.peer),
+            tap = request.id, mesh, service, from = request.from, path = request.path, failed = request.failed
+        );
+        events.record(Report::new(
+            Reason::TapStarted,
+            Subject::user(&user),
+            format!("{user} taps the service {service} of mesh {mesh}"),
+        ));
+        Self { user, id: request.id }
+    }
+}
+
+impl Drop for Tap {
+    fn drop(&mut self) {
+        info!(target: TARGET, event = "tap_ended", user = %self.user, tap = self.id);
+    }
 }

@@ -24,6 +24,8 @@ pub(super) fn routes() -> Vec<Route> {
         GET "/openapi.json" => openapi, Reader;
         /// The control plane's configuration, without secrets
         GET "/config" => config, Granted(Access::ViewControlPlaneMetadata, "control-plane metadata");
+        /// The configured links from a service to logs, traces and dashboards
+        GET "/_links" => links, Reader;
         /// Who the caller is
         GET "/who-am-i" => who_am_i, Reader, tag: "Access";
         /// What the caller may do
@@ -55,6 +57,12 @@ async fn index(call: Call) -> Answer<Index> {
 /// Serves `GET /config`. It needs a permission, because the configuration contains paths and addresses.
 async fn config(call: Call) -> Answer<Value> {
     ok(&call.api().config)
+}
+
+async fn links(call: Call) -> Answer<ursa_api::index::Links> {
+    ok(&ursa_api::index::Links {
+        items: call.api().links.clone(),
+    })
 }
 
 async fn openapi(call: Call) -> Answer<Value> {

@@ -168,7 +168,9 @@ fn needed(operation: &Operation) -> Option<String> {
         Right::Public | Right::Reader | Right::ReadKind(_) => return None,
         Right::Admin(_) => return Some("an administrator".to_owned()),
         Right::AnyRole(_) => return Some("an administrator, or a user with a role".to_owned()),
-        Right::Granted(access, _) | Right::OnProxy(access) => json!(access).as_str().unwrap_or_default().to_owned(),
+        Right::Granted(access, _) | Right::OnProxy(access) | Right::OnService(access) => {
+            json!(access).as_str().unwrap_or_default().to_owned()
+        }
         Right::WriteKind(_) if operation.method == http::Method::DELETE => "DELETE".to_owned(),
         Right::WriteKind(_) => "CREATE or UPDATE".to_owned(),
     };

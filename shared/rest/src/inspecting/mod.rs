@@ -9,6 +9,7 @@ mod lost;
 mod rules;
 mod selection;
 mod suggestions;
+mod tap;
 mod traffic;
 mod why;
 
@@ -23,6 +24,7 @@ pub(crate) fn routes() -> Vec<crate::Route> {
         rules::routes(),
         selection::routes(),
         suggestions::routes(),
+        tap::routes(),
         traffic::routes(),
         why::routes(),
     ];

@@ -18,6 +18,8 @@ pub(super) fn routes() -> Vec<Route> {
         GET "/meshes/{mesh}/_suggestions/permissions" => |call| answer(call, suggest::permissions), Reader;
         /// Timeouts that fit the latency that was seen
         GET "/meshes/{mesh}/_suggestions/timeouts" => |call| answer(call, suggest::timeouts), Reader;
+        /// MeshPassthroughs that allow just the hosts outside of the mesh that were called
+        GET "/meshes/{mesh}/_suggestions/external" => |call| answer(call, suggest::external), Reader;
         /// For each workload, the list of the services that it was seen to call
         GET "/meshes/{mesh}/_suggestions/reachable-backends" => |call| answer(call, suggest::reachable_backends), Reader;
     }

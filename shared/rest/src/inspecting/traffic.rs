@@ -3,9 +3,17 @@
 //! The filters `mesh`, `zone` and `service` match either side of a call. A global control plane asks its zones for the data. The response
 //! field `missing` names the zones that did not respond.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 use serde::de::{IntoDeserializer, value};
-use ursa_diagnosis::incident;
+use ursa_diagnosis::{
+    incident,
+    why::{
+        MeshState,
+        ways::{self, Ways},
+    },
+};
 use ursa_model::{Kri, Timestamp, duration::GoDuration};
 use ursa_traffic::{
     Callee, Query, TrafficSummary,
@@ -31,6 +39,8 @@ pub(super) fn routes() -> Vec<Route> {
         /// Calls over time, step by step
         GET "/traffic/history" => history, Reader,
             query: [MESH, ZONE, service, from, to, WINDOW, text("step", "Length of one step, in whole minutes, such as 10m")];
+        /// The protocol, mutual TLS, relays, egresses and authorization services of the last minute's calls
+        GET "/traffic/ways" => ways, Reader, query: [MESH, ZONE, service, SIZE];
         /// Calls that got worse, since when, and the change that probably caused it
         GET "/traffic/alarms" => alarms, Reader, query: [MESH, ZONE, service];
     }
@@ -44,6 +54,28 @@ async fn get(call: Call) -> Answer<TrafficSummary> {
     };
     let (windows, missing) = ask_traffic(&call, wanted).await?;
     ok(&TrafficSummary::of(&windows, missing, options))
+}
+
+async fn ways(call: Call) -> Answer<Ways> {
+    let options = ListOptions {
+        size: call.query.size()?,
+        ..ListOptions::default()
+    };
+    let (windows, missing) = ask_traffic(&call, query(&call, Query::default().window)?).await?;
+    let (catalog, here) = (call.catalog.clone(), call.api().site.zone_name().map(str::to_owned));
+    let found = judge(move || {
+        let TrafficSummary { edges, missing, .. } = TrafficSummary::of(&windows, missing, options);
+        let of_mesh = |mesh: &String| {
+            let state = MeshState::new(&catalog, mesh, here.as_deref(), Timestamp::now());
+            ways::of(&state, edges.iter().filter(|one| one.edge.mesh == *mesh))
+        };
+        let meshes = BTreeSet::from_iter(edges.iter().map(|one| &one.edge.mesh));
+        Ways {
+            items: meshes.into_iter().flat_map(of_mesh).collect(),
+            missing,
+        }
+    });
+    ok(&found.await?)
 }
 
 async fn history(call: Call) -> Answer<History> {
@@ -134,7 +166,7 @@ fn callee(text: String) -> Callee {
     }
 }
 
-fn sort(text: &str) -> Result<Sort, Error> {
+pub(super) fn sort(text: &str) -> Result<Sort, Error> {
     if text.is_empty() {
         return Ok(Sort::default());
     }

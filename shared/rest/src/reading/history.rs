@@ -1,10 +1,13 @@
 //! Shows the differences between two revisions, and what each revision changed.
 
+use std::collections::BTreeSet;
+
 use ursa_api::{
     history::{ChangeSummary, ChangeWithValues, Entry, Range},
     lists::{Log, Page},
 };
-use ursa_model::{Kind, ResourceKey};
+use ursa_diagnosis::touching::CalledService;
+use ursa_model::{Kind, Kri, ResourceKey};
 use ursa_state::{Change, KeyFilter, LogEntry, Operation};
 
 use super::past::{self, Selection};
@@ -23,7 +26,8 @@ pub(super) fn routes() -> Vec<Route> {
         /// List the resources that differ between two revisions
         GET "/_changes" => changes, Reader, query: [required_from, to, TYPE, MESH, NAME, HISTORY, SIZE, OFFSET];
         /// Who changed what
-        GET "/_history" => log, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE];
+        GET "/_history" => log, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE,
+            text("touching", "Leave out recent revisions that cannot affect the calls to the service with this KRI")];
     }
 }
 
@@ -74,7 +78,24 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
     let size = call.query.size()?;
     let wanted = selection(&call)?;
     let (from, to) = (past::parameter(&call, "from")?, past::parameter(&call, "to")?);
+    let touching = Some(call.query.first("touching")).filter(|kri| !kri.is_empty());
+    let touching = touching.map(|kri| (call.catalog.clone(), kri.parse::<Kri>()));
     let (from, to, mut found) = past::read_blocking(&call, move |view| {
+        let mut unrelated = BTreeSet::new();
+        if let Some((catalog, kri)) = touching {
+            let service = kri.ok().and_then(|kri| CalledService::find(&catalog, &kri));
+            let service =
+                service.ok_or_else(|| Error::invalid_field("Could not read the history", "touching", "must be the KRI of a service"))?;
+            let touches = |change: &Change| {
+                change
+                    .before
+                    .iter()
+                    .chain(&change.after)
+                    .any(|version| service.is_touched_by(version))
+            };
+            let recent = view.changes_since(view.floor()).into_iter().flatten();
+            unrelated.extend(recent.filter(|one| !one.changes.iter().any(touches)).map(|one| one.revision));
+        }
         let past = view.past();
         let from = from.map_or(Ok(past.oldest()), |from| from.resolve(view, "from"))?;
         let to = to.map_or(Ok(view.revision()), |to| to.resolve(view, "to"))?;
@@ -90,7 +111,11 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
                 .log(from, to, all, !wanted.is_everything(), most)
                 .map_err(|error| past::failed("from", error))?;
             newest = read.get(most - 1).and_then(|last| last.revision.checked_sub(1));
-            found.extend(read.into_iter().filter_map(without_bookkeeping));
+            found.extend(
+                read.into_iter()
+                    .filter(|entry| !unrelated.contains(&entry.revision))
+                    .filter_map(without_bookkeeping),
+            );
         }
         Ok((from, to, found))
     })

@@ -209,6 +209,10 @@ impl Call {
             Right::AnyRole(what) => self.require_role(what)?,
             Right::Granted(access, what) => self.require(&[Action::Other(access)], what)?,
             Right::OnProxy(access) => self.require_on_proxy(access)?,
+            Right::OnService(access) => self.require(
+                &[self.on_path(access, Kind::MeshService)],
+                "the single calls of this service, which need the access TAP",
+            )?,
             Right::ReadKind(kind) => self.require_read(kind)?,
             Right::WriteKind(kind) => self.require_write(kind)?,
         }

@@ -143,7 +143,8 @@ fn admit(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Contex
 /// Identifies the caller. Writes nothing into the audit log.
 fn identify(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Context, NotAdmitted> {
     let path = request.uri().path();
-    let streams = (path == EVENTS && accepts(request.headers(), EVENT_STREAM)) || is_watch(request.uri(), request.headers());
+    let streams = ((path == EVENTS || path.contains("/_tap/")) && accepts(request.headers(), EVENT_STREAM))
+        || is_watch(request.uri(), request.headers());
     let is_for_people = path == "/" && gui::is_browser(request.headers());
     if !streams && !is_for_people && !accepts_json(request.headers(), path.starts_with("/tokens/")) {
         return Err(NotAdmitted::NotAcceptable);

@@ -22,6 +22,8 @@ pub enum Right {
     Granted(Access, &'static str),
     /// A user with this access, or `VIEW_CONFIG_DUMP`, to the Dataplane in the path.
     OnProxy(Access),
+    /// A user with this access to the MeshServices of the name in the path.
+    OnService(Access),
     /// A user who may read the resources in the path.
     ReadKind(Kind),
     /// A user who may write the resource in the path. The handler may get a store view that no quorum has confirmed, so it must commit

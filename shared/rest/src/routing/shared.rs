@@ -21,6 +21,8 @@ pub(crate) const MAX_HISTORY_READERS: usize = 2;
 pub(crate) const MAX_WAITERS: usize = 64;
 /// Maximum number of clients that may stream events at the same time.
 pub(crate) const MAX_FOLLOWERS: usize = 64;
+/// Maximum number of taps at the same time.
+const MAX_TAPS: usize = 16;
 /// Maximum number of watching clients. Administrators have a separate limit of the same size. Each client takes some tens of KiB.
 pub(crate) const MAX_WATCHERS: usize = 4096;
 
@@ -32,6 +34,8 @@ pub(crate) struct Shared {
     pub(crate) waiters: Arc<Semaphore>,
     /// One permit for each client that may stream the event log.
     pub(crate) followers: Arc<Semaphore>,
+    /// One permit for each tap.
+    pub(crate) taps: Arc<Semaphore>,
     /// Permits for clients that watch lists: one set for users, one for administrators.
     pub(crate) watchers: [Arc<Semaphore>; 2],
     /// The declarations of all routes.
@@ -58,6 +62,7 @@ impl Shared {
             authenticator: Authenticator::default(),
             waiters: permits(MAX_WAITERS),
             followers: permits(MAX_FOLLOWERS),
+            taps: permits(MAX_TAPS),
             watchers: [MAX_WATCHERS; 2].map(permits),
             history_readers: [MAX_HISTORY_READERS; 2].map(permits),
             lenient_parameters: BTreeSet::from_iter(lenient.map(|known| known.name)).into_iter().collect(),

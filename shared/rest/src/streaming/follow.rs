@@ -1,4 +1,4 @@
-//! Streaming responses, for clients that follow the events or watch a list.
+//! Streaming responses, for clients that follow the events, watch a list or tap a service.
 //!
 //! A [`Source`] supplies the messages. This module does what all streams share:
 //!
@@ -52,10 +52,12 @@ pub(crate) struct Permission {
     pub(crate) role: Role,
     /// The request's Authorization header, if it had one.
     pub(crate) headers: HeaderMap,
-    /// The resource kind that the stream reads, if that kind is admin-only, such as Secret. Otherwise `None`.
-    pub(crate) secret: Option<Kind>,
-    /// The mesh in which the stream reads the admin-only kind `secret`. Empty for all meshes.
+    /// The access that the stream needs, unless every reader has it.
+    pub(crate) needs: Option<(Access, Kind)>,
+    /// The mesh in which the stream needs that access. Empty for all meshes.
     pub(crate) mesh: String,
+    /// The name for which the stream needs that access. Empty for all names.
+    pub(crate) name: String,
 }
 
 impl Permission {
@@ -67,7 +69,8 @@ impl Permission {
             shared: call.shared.clone(),
             role: call.catalog.role,
             headers: token.into_iter().map(|token| (header::AUTHORIZATION, token)).collect(),
-            secret: kind.filter(|kind| kind.descriptor().admin_only),
+            needs: kind.filter(|kind| kind.descriptor().admin_only).map(|kind| (Access::Read, kind)),
+            name: String::new(),
             mesh: call.param("mesh").to_owned(),
         }
     }
@@ -84,12 +87,12 @@ impl Permission {
         };
         let who = self.shared.authenticate(&catalog, &self.headers, OffsetDateTime::now_utc());
         let (user, _) = who.map_err(|_| "the token is not valid any more")?;
-        let Some(kind) = self.secret else { return Ok(()) };
+        let Some((access, kind)) = self.needs else { return Ok(()) };
         let read = Action::Resource {
-            access: Access::Read,
+            access,
             kind,
             mesh: &self.mesh,
-            name: "",
+            name: &self.name,
             specs: &[],
         };
         match api.access.is_admin(&user) || Roles::of(&catalog, &user).allow(&read) {

@@ -1,6 +1,6 @@
 //! Streams: watched lists and events.
 pub(crate) mod events;
 pub(crate) mod feed;
-mod follow;
+pub(crate) mod follow;
 mod position;
 pub(crate) mod watch;

@@ -54,7 +54,7 @@ use envoy_types::{
 use ursa_model::kind::mesh_trace::Tag;
 
 use super::{
-    caller, choice,
+    call_log, caller, choice,
     cluster::ALPN,
     common::{address, ads, boolean, duration, mesh_tls, metadata, range, text, uint},
     gateway, guard_slot, handshake, on_demand, outcomes, rbac,
@@ -112,6 +112,7 @@ pub(super) fn encode(name: &str, listener: &Listener) -> Message {
             .collect(),
         listener_filters_timeout: may_stay_silent.then(|| duration(FIRST_BYTES)),
         continue_on_listener_filters_timeout: may_stay_silent,
+        access_log: Vec::from_iter(call_log::of_outside(listener)),
         filter_chain_matcher: choice::matcher(&listener.chains),
         filter_chains: listener.chains.iter().map(chain).collect(),
         metadata: (!listener.tags.is_empty()).then(|| metadata(&["io.kuma.tags"], &listener.tags)),
@@ -299,7 +300,12 @@ pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
             .logs
             .iter()
             .map(log)
-            .chain(http.counted_as.as_deref().into_iter().flat_map(outcomes::of_requests))
+            .chain(
+                http.counted_as
+                    .iter()
+                    .flat_map(|counting| outcomes::of_requests(&counting.listener)),
+            )
+            .chain(http.counted_as.as_ref().and_then(|counting| call_log::of_calls(counting, true)))
             .collect(),
         tracing: http.tracing.as_ref().map(tracing),
         local_reply_config: http.marks_undelivered.then(mark_undelivered),
@@ -431,7 +437,12 @@ pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
             .logs
             .iter()
             .map(log)
-            .chain(tcp.counted_as.as_deref().into_iter().flat_map(outcomes::of_connections))
+            .chain(
+                tcp.counted_as
+                    .iter()
+                    .flat_map(|counting| outcomes::of_connections(&counting.listener)),
+            )
+            .chain(tcp.counted_as.as_ref().and_then(|counting| call_log::of_calls(counting, false)))
             .chain(handshake::denials(tcp))
             .collect(),
         upstream_connect_mode: if tcp.decides_at_handshake {

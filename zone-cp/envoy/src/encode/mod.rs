@@ -19,6 +19,7 @@ use crate::snapshot::{Fallbacks, Name, ProxySnapshot, XdsResource, XdsType};
 mod admission;
 mod apart;
 mod balancer;
+mod call_log;
 mod caller;
 mod choice;
 mod cluster;

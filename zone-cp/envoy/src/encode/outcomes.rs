@@ -70,7 +70,7 @@ pub(super) fn of_connections(listener: &str) -> Vec<AccessLog> {
 }
 
 /// Returns the `calls` logger, plus a second logger that counts failures by instance. `filter` drops successful calls from the second
-/// logger. A passthrough listener gets only the first logger, so that addresses outside of the mesh are never collected.
+/// logger. A passthrough listener gets only the first logger, because addresses outside of the mesh would use up the counters.
 fn loggers(listener: &str, calls: AccessLog, filter: Tag) -> Vec<AccessLog> {
     let failures = || logger(FAILURES, "calls", vec![filter, tag("at", &format!("{CLUSTER} {HOST}"))]);
     [calls].into_iter().chain((listener != PASSTHROUGH).then(failures)).collect()

@@ -55,6 +55,7 @@ struct Basis {
     caller: Caller,
     tracer: Option<Tracer>,
     counts_outcomes: bool,
+    has_call_log: bool,
     lacks_route_filters: bool,
     has_endpoint_labels: bool,
     /// The value of the mesh's `surroundings_as_of` marker, compared by pointer. It changes with everything in the mesh except policies and
@@ -121,6 +122,7 @@ impl Basis {
             caller: Caller::of(builder),
             tracer: builder.tracer.clone(),
             counts_outcomes: builder.counts_outcomes,
+            has_call_log: builder.has_call_log,
             lacks_route_filters: builder.lacks_route_filters,
             has_endpoint_labels: builder.matched.reads_endpoint_labels,
             surroundings: builder.mesh.surroundings_as_of.clone(),
@@ -129,8 +131,8 @@ impl Basis {
 
     fn same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.surroundings, &other.surroundings)
-            && (&self.tracer, self.counts_outcomes, self.lacks_route_filters)
-                == (&other.tracer, other.counts_outcomes, other.lacks_route_filters)
+            && (&self.tracer, self.counts_outcomes, self.has_call_log, self.lacks_route_filters)
+                == (&other.tracer, other.counts_outcomes, other.has_call_log, other.lacks_route_filters)
             && self.has_endpoint_labels == other.has_endpoint_labels
             && self.caller.same(&other.caller)
     }

@@ -38,12 +38,34 @@ pub struct Listener {
     /// Whether connections may come from another zone or from outside. If so, the listener's sockets use small send queues and TCP keep-alive.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub crosses_zones: bool,
+    /// Whether the listener tells the sidecar process of each connection, so that it can count the hosts outside of the mesh.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub logs_outside: bool,
     /// The transport of a gateway's listener. It is `None` for all other listeners.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public: Option<Transport>,
     pub chains: Vec<FilterChain>,
     /// The listener's tags, which are sent as the metadata `io.kuma.tags`.
     pub tags: BTreeMap<String, String>,
+}
+
+/// How the outgoing calls of a handler are counted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Counting {
+    /// The listener's name in the counters.
+    pub listener: String,
+    /// Whether the calls can also be tapped.
+    pub has_call_log: bool,
+}
+
+/// Serializes only the name if there is no call log. The hash of a chain names its filters, and an upgrade must not rename them.
+impl Serialize for Counting {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.has_call_log {
+            true => (&self.listener, "call log").serialize(serializer),
+            false => self.listener.serialize(serializer),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -217,9 +239,12 @@ impl Handler {
     }
 
     /// Makes the handler count the outcome of each call, with `listener` as the listener name in the counters.
-    pub fn count_as(&mut self, listener: &str) {
+    pub fn count_as(&mut self, listener: &str, has_call_log: bool) {
         let (Self::Http(HttpManager { counted_as, .. }) | Self::Tcp(TcpProxy { counted_as, .. })) = self;
-        *counted_as = Some(listener.to_owned());
+        *counted_as = Some(Counting {
+            listener: listener.to_owned(),
+            has_call_log,
+        });
     }
 
     /// Returns the prefix of the handler's statistics.
@@ -346,7 +371,7 @@ pub struct HttpManager {
     pub logs: Vec<AccessLog>,
     /// If set, the outcome of each call is counted under this listener name.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub counted_as: Option<String>,
+    pub counted_as: Option<Counting>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tracing: Option<Tracing>,
     /// The additional HTTP settings of a gateway's listener.
@@ -387,5 +412,5 @@ pub struct TcpProxy {
     pub logs: Vec<AccessLog>,
     /// If set, the outcome of each call is counted under this listener name.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub counted_as: Option<String>,
+    pub counted_as: Option<Counting>,
 }

@@ -274,6 +274,7 @@ impl AdsServer {
             delays_tcp_routes: meta.delays_tcp_routes,
             lacks_route_filters: meta.lacks_route_filters,
             has_ipv6: meta.has_ipv6,
+            has_call_log: meta.has_call_log,
             counts_outcomes: meta.counts_outcomes && self.traffic.is_enabled(),
         };
         if self.require_token {

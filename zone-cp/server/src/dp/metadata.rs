@@ -28,6 +28,8 @@ pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
 /// Node metadata key that marks an Envoy in on-demand mode. The mode is fixed when Envoy starts,
 /// because switching a running Envoy would remove listeners.
 pub(super) const ON_DEMAND: &str = "ursa.onDemand";
+/// Node metadata key of an Envoy whose sidecar reads the [`ursa_traffic::call_log`], and whose bootstrap lets it turn that log on.
+pub(super) const CALL_LOG: &str = "ursa.callLog";
 /// Maximum length of an instance ID, in bytes.
 const MAX_INSTANCE: usize = 128;
 
@@ -57,6 +59,8 @@ pub struct NodeMetadata {
     pub has_edge_socket_options: bool,
     /// Whether Envoy should count the outcomes of calls. The sidecar must read these counters, and its Envoy version must support them.
     pub counts_outcomes: bool,
+    /// Whether the proxy's bootstrap has [`CALL_LOG`].
+    pub has_call_log: bool,
     /// Whether the proxy's bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
     pub delays_tcp_routes: bool,
     /// Whether the proxy's Envoy is too old, or not known to be new enough, to run HTTP filters that a route configuration brings.
@@ -137,6 +141,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         files: files.map(Arc::new),
         binds_outbounds: has_feature(BINDS_OUTBOUNDS),
         counts_outcomes: has_feature(ursa_traffic::outcome::FEATURE) && version.as_ref().is_some_and(is_envoy_1_40),
+        has_call_log: text(fields, CALL_LOG).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         delays_tcp_routes: text(fields, DELAYS_TCP_ROUTES).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         lacks_route_filters: !version.as_ref().is_some_and(is_envoy_1_40),
         is_on_demand: text(fields, ON_DEMAND).is_some() && version.as_ref().is_some_and(is_envoy_1_40),

@@ -37,6 +37,7 @@ mod config;
 pub(crate) mod in_effect;
 mod plan;
 mod redact;
+mod tap;
 mod upgrade;
 
 pub use config::without_keys;
@@ -159,6 +160,15 @@ impl Inspection {
                     .await
                     .map_err(NoAnswer::Unanswered)?;
                 serde_json::to_vec(&ZoneUpgrade { zone, units })
+            }
+            Question::Tap(_) if !self.traffic.is_enabled() => return Err(NoAnswer::unanswered("its setting traffic.enabled is false")),
+            Question::Tap(request) => {
+                let mesh = world
+                    .mesh(&request.mesh)
+                    .ok_or_else(|| NoAnswer::unanswered("it does not have the mesh"))?;
+                let place = self.waiters.try_acquire();
+                let patience = Duration::from_millis(if place.is_ok() { 1500 } else { 250 });
+                serde_json::to_vec(&Box::pin(tap::answer(self, mesh, *request, patience)).await)
             }
             Question::Plan { changes } => {
                 let (place, generator) = (

@@ -86,6 +86,7 @@ mod tests {
 
     fn alarm(certain: bool) -> Alarm {
         Alarm {
+            last_bad: None,
             mesh: "default".to_owned(),
             service: Callee {
                 kind: "MeshService".to_owned(),

@@ -178,6 +178,19 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     })
 }
 
+/// Marks the node with the keys of the features that are on. These features need a runtime layer that the sidecar can change through
+/// Envoy's admin interface.
+fn add_switches(config: &mut Value, features: [(&str, bool); 2]) {
+    for (key, _) in features.iter().filter(|(_, is_on)| *is_on) {
+        config["node"]["metadata"][key] = "1".into();
+    }
+    if let Some(layers) = config["layered_runtime"]["layers"].as_array_mut()
+        && features.iter().any(|(_, is_on)| *is_on)
+    {
+        layers.push(json!({"name": "admin", "admin_layer": {}}));
+    }
+}
+
 /// Builds Envoy's bootstrap. Clients expect YAML, and JSON is valid YAML.
 ///
 /// `hosts` are the control plane's hosts, beginning with the one that this request called.
@@ -280,14 +293,11 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
     }
     let view = bootstrap.registrar.view();
     let is_on_demand = is_on_demand(&view, request, registered);
-    if is_on_demand {
-        config["node"]["metadata"][metadata::ON_DEMAND] = "1".into();
-        // Add a runtime layer that can be changed through Envoy's admin interface. The sidecar uses it to set the flag
-        // `on_demand::ZONE_UNREACHABLE`.
-        if let Some(layers) = config["layered_runtime"]["layers"].as_array_mut() {
-            layers.push(json!({"name": "admin", "admin_layer": {}}));
-        }
-    }
+    let has_call_log = request.features.iter().any(|feature| feature == ursa_traffic::call_log::FEATURE);
+    add_switches(
+        &mut config,
+        [(metadata::ON_DEMAND, is_on_demand), (metadata::CALL_LOG, has_call_log)],
+    );
     match hds {
         Some(stream) => {
             if bootstrap.counts_calls {

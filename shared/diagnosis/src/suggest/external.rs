@@ -1,0 +1,174 @@
+//! Suggests a MeshPassthrough for each workload that has called addresses outside of the mesh. It allows just these calls.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use serde_json::json;
+use ursa_model::{
+    Kind,
+    kind::mesh_passthrough::{Match, MatchType, MeshPassthrough, Protocol},
+    labels,
+};
+use ursa_traffic::{
+    Callee, Caller,
+    ledger::Flow,
+    outside::{self, Host, MAX_ADDRESSES, MAX_HOSTS},
+};
+
+use super::{Suggestion, Suggestions, policy};
+use crate::why::MeshState;
+
+pub fn external(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
+    let stored = state.catalog.list_in(Kind::MeshPassthrough, state.mesh);
+    let stored = stored
+        .iter()
+        .filter_map(|policy| policy.spec::<MeshPassthrough>().ok()?.default.append_match);
+    let allowed: Vec<Match> = stored.flatten().collect();
+    let mut found = Suggestions::default();
+    for Flow { edge, counts, .. } in flows.iter().filter(|flow| flow.edge.to.is_passthrough()) {
+        let title = format!("{} in {}", edge.from, edge.from.zone);
+        if counts.hosts.is_empty() || counts.hosts.iter().any(Host::is_others) {
+            found.skipped.push(match counts.hosts.is_empty() {
+                true => format!("{title}: its proxies report no hosts; restart them with this release"),
+                false => format!("{title}: it has called more than {MAX_HOSTS} hosts, so a list would break some calls"),
+            });
+            continue;
+        }
+        let (mut matches, mut notes) = (
+            Vec::new(),
+            vec![format!("{title} may then call only these hosts outside of the mesh:")],
+        );
+        for host in &counts.hosts {
+            match matches_of(host, &allowed) {
+                Err(reason) => found.skipped.push(format!("{title} to {host}: {reason}")),
+                Ok((more, caveat)) => {
+                    let used = match host.connections {
+                        0 => "open connections, or the address of another host".to_owned(),
+                        1 => "1 connection".to_owned(),
+                        count => format!("{count} connections"),
+                    };
+                    notes.push(format!("  {host}: {used}{caveat}"));
+                    matches.extend(more);
+                }
+            }
+        }
+        // Validation accepts HTTP and TCP at one port only in this order.
+        matches.sort_by(|a, b| (!a.protocol.is_http(), a).cmp(&(!b.protocol.is_http(), b)));
+        matches.dedup();
+        if !matches.is_empty() {
+            found.items.push(Suggestion {
+                resource: of_workload(state, &edge.from, &matches),
+                notes,
+            });
+        }
+    }
+    found
+}
+
+/// Returns the matches that allow a host, with a remark for the user, or the reason to allow none. `allowed` has the mesh's present matches.
+fn matches_of(host: &Host, allowed: &[Match]) -> Result<(Vec<Match>, &'static str), &'static str> {
+    if host.blocked > 0 && host.blocked == host.connections {
+        return Err("the sidecar has blocked all these connections");
+    }
+    let port = Some(host.port.into());
+    let by_name = |protocol| {
+        vec![Match {
+            kind: MatchType::Domain,
+            value: host.host.clone(),
+            port,
+            protocol,
+        }]
+    };
+    let by_address = || {
+        Vec::from_iter(host.addresses.iter().map(|ip| Match {
+            kind: MatchType::IP,
+            value: ip.to_string(),
+            port,
+            protocol: Protocol::Tcp,
+        }))
+    };
+    let is_address = host.host.parse::<IpAddr>().is_ok();
+    // An application sends the name as it was configured. A search domain may have completed such a name.
+    let may_be_completed = host.host.contains(".svc.") || [".local", ".internal"].iter().any(|end| host.host.ends_with(end));
+    Ok(match (host.protocol, host.port) {
+        // Envoy takes each such connection, and then judges the host of each request. So only the present matches say what has passed.
+        (outside::Protocol::Http, _) => {
+            let has_name = |one: &Match| {
+                one.value
+                    .strip_prefix('*')
+                    .map_or(one.value.eq_ignore_ascii_case(&host.host), |end| host.host.ends_with(end))
+            };
+            let fits = |one: &&Match| {
+                one.protocol.is_http() && one.port.or(port) == port && (is_address || one.kind != MatchType::Domain || has_name(one))
+            };
+            let kept = Some(Vec::from_iter(allowed.iter().filter(fits).cloned())).filter(|kept| !kept.is_empty());
+            (
+                kept.ok_or("no MeshPassthrough allows requests to it")?,
+                "; as a MeshPassthrough allows it today",
+            )
+        }
+        _ if is_address => (by_address(), "; the sidecar saw no name for this address"),
+        (outside::Protocol::Tls, _) => (by_name(Protocol::Tls), ""),
+        (_, 443 | 8443) if !may_be_completed => (by_name(Protocol::Tls), "; TLS is a guess from the port"),
+        (_, 80) if !may_be_completed => (by_name(Protocol::Http), "; HTTP is a guess from the port"),
+        _ if host.addresses.len() >= MAX_ADDRESSES => (by_address(), "; IT HAS MORE ADDRESSES THAN THESE: allow its network instead"),
+        _ => (
+            by_address(),
+            "; allowed by address. If that can change, use a network or a MeshExternalService",
+        ),
+    })
+}
+
+fn of_workload(state: &MeshState<'_>, Caller { zone, namespace, workload }: &Caller, matches: &[Match]) -> serde_json::Value {
+    let labels = [
+        (labels::WORKLOAD, workload),
+        (labels::K8S_NAMESPACE, namespace),
+        (labels::ZONE, zone),
+    ];
+    let labels = BTreeMap::from_iter(labels.into_iter().filter(|(_, value)| !value.is_empty()));
+    let spec =
+        json!({"targetRef": {"kind": "Dataplane", "labels": labels}, "default": {"passthroughMode": "Matched", "appendMatch": matches}});
+    let about = Callee {
+        zone: zone.clone(),
+        namespace: namespace.clone(),
+        name: workload.clone(),
+        ..Callee::passthrough()
+    };
+    policy(state, Kind::MeshPassthrough, &about, spec)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_is_allowed_by_name_only_where_envoy_will_see_that_name() {
+        let allowed = [Match {
+            kind: MatchType::Domain,
+            value: "*.example.com".to_owned(),
+            port: Some(80),
+            protocol: Protocol::Http,
+        }];
+        let suggested = |host: &str, port, protocol, blocked| {
+            let host = Host {
+                host: host.to_owned(),
+                port,
+                protocol,
+                addresses: [[192, 0, 2, 1].into()].into(),
+                connections: 2,
+                failed: 0,
+                blocked,
+            };
+            matches_of(&host, &allowed).map_or_else(
+                |_| String::new(),
+                |(all, _)| format!("{} {}", all[0].value, all[0].protocol.as_str()),
+            )
+        };
+        let (unknown, http) = (outside::Protocol::Unknown, outside::Protocol::Http);
+        assert_eq!(suggested("api.example.com", 443, unknown, 1), "api.example.com tls");
+        assert_eq!(suggested("api.example.com", 443, unknown, 2), "");
+        assert_eq!(suggested("db.example.com", 5432, unknown, 0), "192.0.2.1 tcp");
+        assert_eq!(suggested("old.shop.svc.cluster.local", 80, unknown, 0), "192.0.2.1 tcp");
+        assert_eq!(suggested("a.example.com", 80, http, 0), "*.example.com http");
+        assert_eq!(suggested("a.example.org", 80, http, 0), "");
+    }
+}
