@@ -3,7 +3,7 @@
 //! ```text
 //! web ─┬─ HTTP ─▶ cart ────── TCP ─▶ db
 //!      ├─ HTTP ─▶ checkout ── gRPC ─▶ pay (west)
-//!      └─ HTTP ─▶ catalog (west)
+//!      └─ HTTP ─▶ catalog (east, and west for fail-over)
 //! ```
 //! The applications run inside the demo's process, and each has a real sidecar. [`set_outage`] reaches them through a control port.
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,7 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use axum::{Router, routing::put};
+use axum::{
+    Router,
+    routing::{MethodRouter, put},
+};
 use futures::future::{join_all, try_join_all};
 use http::Method;
 use tokio::task::JoinSet;
@@ -49,7 +52,7 @@ const fn workload(
     }
 }
 
-const WORKLOADS: [Workload; 6] = [
+const WORKLOADS: [Workload; 7] = [
     workload(("web", "east"), [127, 0, 1, 64], None, &[Protocol::Http1; 3]),
     workload(("cart", "east"), [127, 0, 1, 61], Some((Protocol::Http1, 4)), &[Protocol::Tcp]),
     workload(("db", "east"), [127, 0, 1, 62], Some((Protocol::Tcp, 2)), &[]),
@@ -60,24 +63,37 @@ const WORKLOADS: [Workload; 6] = [
         &[Protocol::Grpc],
     ),
     workload(("catalog", "west"), [127, 0, 2, 60], Some((Protocol::Http1, 15)), &[]),
+    workload(STOPPED, [127, 0, 1, 65], Some((Protocol::Http1, 15)), &[]),
     workload(("pay", "west"), [127, 0, 2, 61], Some((Protocol::Grpc, 40)), &[]),
 ];
 /// The workload that fails during the simulated outage.
 const BROKEN: &str = "pay";
+/// The workload and zone of the application that [`Outage::Catalog`] stops. It is the second instance of its service.
+const STOPPED: (&str, &str) = ("catalog", "east");
 /// The intervals at which `web` calls cart, catalog and checkout.
 const PERIODS: [Duration; 3] = [Duration::from_millis(400), Duration::from_millis(250), Duration::from_millis(600)];
-/// The address at which the running demo takes `PUT /outage` and `DELETE /outage`.
+/// The address at which the running demo takes `PUT` and `DELETE` for `/pay` and `/catalog`.
 const CONTROL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 1, 64)), 18081);
+
+/// An outage that the demo can stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    /// The service `pay` answers with errors.
+    Pay,
+    /// The application of `catalog` stops in one of its two zones.
+    Catalog,
+}
 
 /// The shop's applications and its load. Dropping it ends them.
 pub struct Shop {
-    _servers: Vec<Arc<Server>>,
+    _servers: Vec<Server>,
     _tasks: JoinSet<()>,
 }
 
 impl Workload {
     fn proxy(&self) -> Proxy {
-        Proxy::new(self.zone, self.name, &format!("{}-1", self.name), self.ip)
+        let number = if (self.name, self.zone) == STOPPED { 2 } else { 1 };
+        Proxy::new(self.zone, self.name, &format!("{}-{number}", self.name), self.ip)
     }
 
     /// Returns a caller for each outbound, once a call through it has succeeded.
@@ -115,6 +131,7 @@ pub async fn start(demo: &mut Demo) -> anyhow::Result<Shop> {
     ports::require_free(addresses.chain([(CONTROL, "the shop")]))?;
     demo.apply("allow-shop.yaml").await?;
     let (mut servers, mut tasks, mut load) = (Vec::new(), JoinSet::new(), Vec::new());
+    let mut control = Router::new();
     // Start the called services first, so that no sidecar has an outbound without a destination.
     for depth in [0, 1, PERIODS.len()] {
         let group = || WORKLOADS.iter().filter(|one| one.calls.len() == depth);
@@ -132,15 +149,18 @@ pub async fn start(demo: &mut Demo) -> anyhow::Result<Shop> {
                 continue;
             };
             let server = Server::start(one.name, protocol, one.proxy().at(port::APPLICATION)).await;
-            let server = Arc::new(server.without_record());
+            let server = server.without_record();
             server.fail(one.usual_delay());
             callers?.iter().for_each(|caller| server.depend_on(caller, Call::default()));
-            if one.name == BROKEN {
-                tasks.spawn(control(server.clone(), one.usual_delay()).await?);
+            match (one.name, one.zone) {
+                (BROKEN, _) => control = control.route("/pay", failing(server, one.usual_delay())),
+                STOPPED => control = control.route("/catalog", stopping(server)),
+                _ => servers.push(server),
             }
-            servers.push(server);
         }
     }
+    let listener = tokio::net::TcpListener::bind(CONTROL).await?;
+    tasks.spawn(async move { drop(axum::serve(listener, control).await) });
     demo.fleet.remember_envoys();
     for (caller, period) in load.into_iter().zip(PERIODS) {
         tasks.spawn(async move {
@@ -156,26 +176,48 @@ pub async fn start(demo: &mut Demo) -> anyhow::Result<Shop> {
     })
 }
 
-/// Opens the control port. Returns the task that serves it.
-async fn control(server: Arc<Server>, usual: Fault) -> anyhow::Result<impl Future<Output = ()>> {
+/// Returns the handlers that make a server fail, and work again.
+fn failing(server: Server, usual: Fault) -> MethodRouter {
+    let server = Arc::new(server);
     let set = |fault: Fault| {
         let server = server.clone();
         move || async move { server.fail(fault) }
     };
-    let router = Router::new().route("/outage", put(set(Fault::GrpcStatus(Code::Internal))).delete(set(usual)));
-    let listener = tokio::net::TcpListener::bind(CONTROL).await?;
-    Ok(async move { drop(axum::serve(listener, router).await) })
+    put(set(Fault::GrpcStatus(Code::Internal))).delete(set(usual))
+}
+
+/// Returns the handlers that stop a server, and start it again.
+fn stopping(server: Server) -> MethodRouter {
+    let server = Arc::new(tokio::sync::Mutex::new((server, true)));
+    let set = |runs: bool| {
+        let server = server.clone();
+        move || async move {
+            let (server, is_running) = &mut *server.lock().await;
+            match (std::mem::replace(is_running, runs), runs) {
+                (true, false) => server.stop().await,
+                (false, true) => server.start_again().await,
+                _ => {}
+            }
+        }
+    };
+    put(set(false)).delete(set(true))
 }
 
 /// Begins or ends the outage in the demo that runs on this machine, and prints where the user can see the effect.
 ///
 /// # Errors
 /// If no demo runs.
-pub async fn set_outage(is_on: bool) -> anyhow::Result<()> {
+pub async fn set_outage(outage: Outage, is_on: bool) -> anyhow::Result<()> {
     let (method, api) = (if is_on { Method::PUT } else { Method::DELETE }, Api::new(Target::Tcp(CONTROL)));
-    let answer = api.call(method, "/outage", None).await;
+    let answer = api
+        .call(method, if outage == Outage::Pay { "/pay" } else { "/catalog" }, None)
+        .await;
     answer.context("the demo does not run: start it with `make demo`")?.success()?;
     match is_on {
+        true if outage == Outage::Catalog => {
+            println!("The service catalog has stopped in east, so west answers. `demo outage --catalog --end` starts it again.")
+        }
+        false if outage == Outage::Catalog => println!("The service catalog runs in east again."),
         true => println!(
             "The service {BROKEN} now answers each call with the gRPC status INTERNAL, so checkout fails too. Within 30 seconds, the map and\n\
              `ursactl traffic` name {BROKEN} as the root. `demo outage --end` ends the outage."

@@ -56,6 +56,9 @@ struct Args {
 enum Command {
     /// Break a service of the shop in the running demo
     Outage {
+        /// Stop catalog in zone east, which fails over. Without this flag, pay answers with errors
+        #[arg(long)]
+        catalog: bool,
         /// Mend it again
         #[arg(long)]
         end: bool,
@@ -85,8 +88,9 @@ async fn main() -> ExitCode {
 }
 
 async fn demo(args: Args) -> anyhow::Result<bool> {
-    if let Some(Command::Outage { end }) = args.command {
-        return shop::set_outage(!end).await.map(|()| true);
+    if let Some(Command::Outage { catalog, end }) = args.command {
+        let outage = if catalog { shop::Outage::Catalog } else { shop::Outage::Pay };
+        return shop::set_outage(outage, !end).await.map(|()| true);
     }
     if args.by_name && !args.inside {
         let arguments = std::env::args().skip(1).chain(["--inside".to_owned()]);

@@ -23,7 +23,7 @@ const MARKUP: &str = "<img src=x onerror=document.title='markup'>";
 /// The GUI pages in the menu: the path of each page, and a text that it must show.
 const PAGES: [(&str, &str); 11] = [
     ("", "svc-1 in"),
-    ("traffic", "In the last hour:"),
+    ("traffic", "In the last 15 minutes:"),
     ("why", "Explain"),
     ("zones", "on-premises"),
     ("policies", "MeshTimeout"),
@@ -248,7 +248,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
         tab.check_layout(&pictures, if page.is_empty() { "overview" } else { page }).await?;
     }
     tab.visit(&format!("{base}#/_kri/kri_msvc_default_west__svc-1_")).await?;
-    for text in ["50%", "svc-12", "In the last hour:"] {
+    for text in ["50%", "svc-12", "In the last 15 minutes:"] {
         tab.shows(text).await?;
     }
     tab.check_layout(&pictures, "service").await?;
@@ -261,7 +261,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     tab.visit(&format!("{base}#/traffic")).await?;
     tab.run("location.reload()").await?;
     tab.shows("svc-1 in").await?;
-    tab.shows("In the last hour:").await?;
+    tab.shows("In the last 15 minutes:").await?;
     let headline = tab.run("return document.querySelector('.headline').textContent").await?;
     anyhow::ensure!(!headline.to_string().contains("All is well"), "{headline}");
     let first = tab.press(TAB).await?;

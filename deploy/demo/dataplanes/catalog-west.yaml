@@ -4,6 +4,7 @@ name: catalog-1
 labels:
   kuma.io/workload: catalog
   app: shop
+  ursa.io/multi-zone: "true"
 networking:
   address: 127.0.2.60
   inbound:

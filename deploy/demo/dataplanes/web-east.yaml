@@ -20,6 +20,7 @@ networking:
         kind: MeshService
         labels:
           kuma.io/display-name: catalog
+          kuma.io/zone: east
         port: 8080
     - address: 127.0.1.64
       port: 20003

@@ -2,6 +2,7 @@
 import { html, useEffect, useRef, useState } from './preact.js';
 import { Cause } from './cause.js';
 import { Skippable } from './keyboard.js';
+import { ServiceLinks } from './links.js';
 import { useLive } from './live.js';
 import { plural, rate } from './numbers.js';
 import { Ago, Badge, Words, to } from './parts.js';
@@ -40,7 +41,7 @@ function wordOf({ certain, recovering, root }) {
 const Title = ({ alarm, isOver }) => html`<${Badge} kind=${isOver ? 'good' : kindOf([alarm])}>${isOver ? 'over' : wordOf(alarm)}<//>
   ${' '}${alarm.summary}${alarm.mesh !== 'default' && html` <span class="quiet">in mesh ${alarm.mesh}</span>`}`;
 
-function Links({ alarm: { mesh, service, services = [], callers = [] } }) {
+function Links({ alarm: { mesh, service, what, services = [], callers = [] } }) {
   // Link to Why only if a caller and its service are known. An alarm with several services and several callers does not say who calls which.
   const caller = (services.length < 2 || callers.length === 1) && callers[0];
   const links = [
@@ -48,7 +49,8 @@ function Links({ alarm: { mesh, service, services = [], callers = [] } }) {
     [mapOf(mesh, service), 'Show on the map'],
     [services.length < 2 && pageOf(mesh, service), `Service ${qualified(service.name, service.namespace)}`],
   ];
-  return html`<span class="links">${links.filter(([href]) => href).map(([href, text]) => html`<a href=${href}>${text}</a> `)}</span>`;
+  return html`<span class="links">${links.filter(([href]) => href).map(([href, text]) => html`<a href=${href}>${text}</a> `)}</span>
+    ${services.length < 2 && html`<${ServiceLinks} mesh=${mesh} service=${service} failed=${what !== 'slow'} />`}`;
 }
 
 const firstOf = (items, total, show) => html`${items.slice(0, NAMED).map((item, at) => html`${at > 0 && ', '}${show(item)}`)}${total > NAMED && ', …'}`;

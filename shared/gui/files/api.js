@@ -189,6 +189,25 @@ export async function getAll(path) {
   return list.next ? [...list.items, ...await getAll(nextOf(list))] : list.items;
 }
 
+/** Passes each server-sent message at `path` to `take`. It ends only with an error, which says why. */
+export async function stream(path, signal, take) {
+  const lost = () => { throw new Error('The control plane does not answer.'); };
+  const answer = await ask(path, { signal }).catch(lost);
+  if (!answer.ok) throw new Refusal(answer.status, parsed(await answer.text()) ?? {});
+  const texts = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  for (let rest = ''; ;) {
+    const { value, done } = await texts.read().catch(lost);
+    if (done) lost();
+    const messages = (rest + value).split('\n\n');
+    rest = messages.pop();
+    for (const message of messages.filter((one) => one.includes('data: '))) {
+      const data = JSON.parse(message.slice(message.indexOf('{')));
+      if (message.startsWith('event: end')) throw new Error(`The stream has ended: ${data.reason}.`);
+      take(data);
+    }
+  }
+}
+
 // Follows the control plane's events. Pages reload their data after each event.
 
 const readers = new Set();

@@ -3,6 +3,7 @@ import { html, useState } from './preact.js';
 import { Alarms, servicesOf, useAlarms } from './alarms.js';
 import { CALLER, EdgePairs, EdgeTable, FIGURES } from './edges.js';
 import { Health, useServices } from './health.js';
+import { ServiceLinks } from './links.js';
 import { useLive } from './live.js';
 import { Missing, Problem, namespaceOf, zoneOf } from './parts.js';
 import { keyOf, kriOf, mapOf, serviceOf } from './services.js';
@@ -23,7 +24,8 @@ export function ServiceState({ resource }) {
   const { alarms, error: failure } = useAlarms(mesh);
   const health = answer?.items.find((one) => one.name === name && one.service.type === type);
   const key = keyOf(mesh, serviceOf(resource));
-  return html`<p id="state">${health && html`<${Health} of=${health} /> · `}<a href=${mapOf(mesh, serviceOf(resource))}>Show on the map</a></p>
+  return html`<p id="state">${health && html`<${Health} of=${health} /> · `}<a href=${mapOf(mesh, serviceOf(resource))}>Show on the map</a>
+    ${' · '}<${ServiceLinks} mesh=${mesh} service=${serviceOf(resource)} /></p>
     <${Problem} error=${error ?? failure} />
     <${Alarms} alarms=${alarms?.filter((alarm) => servicesOf(alarm).some((service) => keyOf(mesh, service) === key))} />`;
 }
@@ -42,7 +44,8 @@ export function ProxyCalls({ resource }) {
 }
 
 export const ServiceTimeline = ({ resource }) => html`
-  <${Timeline} filter=${{ mesh: resource.mesh, to: kriOf(resource.mesh, serviceOf(resource)) }} about="to this service" />`;
+  <${Timeline} filter=${{ mesh: resource.mesh, to: kriOf(resource.mesh, serviceOf(resource)) }} about="to this service"
+    isTcp=${resource.spec?.ports?.every(({ appProtocol = '' }) => !/^(http|grpc)/.test(appProtocol))} />`;
 
 /** Lists the callers of the service `resource`. */
 export function Callers({ resource }) {

@@ -6,7 +6,7 @@ const PADDING = 6;
 const TITLE = 22;
 const GAP = 10;
 /** The height that a node needs for each incoming arrow with its label, and for all outgoing arrows together. */
-const INCOMING = 32;
+const INCOMING = 44;
 const OUTGOING = 14;
 /** The width of the labels between the column and the lanes. */
 const LABEL = 104;

@@ -10,7 +10,7 @@ import { qualified, titleOf, typeOf, whyOf } from './services.js';
 import { useZoom } from './zoom.js';
 
 const NODE_HEIGHT = 46;
-const MIN_NODE_WIDTH = 156;
+const MIN_NODE_WIDTH = 160;
 /** The width of a letter in a name, in pixels, and the maximum number of letters. */
 const LETTER = 9.4;
 const MAX_LETTERS = 26;
@@ -30,22 +30,24 @@ const shorten = (text, letters) => (text.length > letters ? `${text.slice(0, Mat
 const labelOf = ({ service }, letters) => shorten(qualified(service.name, service.namespace), letters);
 
 /** Returns the second line of a node: its trouble, or else its figures. */
-function noteOf({ service, state, role, traffic, isSlow }) {
+function noteOf({ service, state, role, traffic, isSlow, purpose }) {
   if (role === 'root') return 'ROOT CAUSE';
   if (role === 'consequence') return 'consequence';
-  const p95 = traffic?.latency ? ` · p95 ${milliseconds(traffic.latency.p95)} ms` : '';
+  const p95 = traffic?.latency ? ` · ${traffic.connectTime ? 'connect' : 'p95'} ${milliseconds(traffic.latency.p95)} ms` : '';
   if (state === 'degraded' && isSlow) return `slow${p95}`;
   if (state && !['online', 'idle'].includes(state)) return state;
+  if (purpose) return purpose;
   if (typeOf(service)) return typeOf(service);
   if (service.type === WORKLOAD || !traffic) return 'no incoming calls';
+  if (!traffic.calls && traffic.open) return `${count(traffic.open)} open connections`;
   return `${rate(traffic.callsPerSecond)}/s${p95}`;
 }
 
 function Node({ node, box: { x, y, width, height }, letters, isCentre }) {
-  const { id, mesh, service, state, reason, role, alarm } = node;
+  const { id, mesh, service, state, reason, role, alarm, page = to('map', id) } = node;
   const words = [titleOf(mesh, service), role === 'root' ? 'root cause' : role, state, reason].filter(Boolean).join(', ');
   const kind = colourOf(state) === 'bad' ? 'bad' : alarm ?? colourOf(state);
-  return html`<a class="node ${kind} ${role ?? ''}" href=${to('map', id)} aria-label=${words} aria-current=${isCentre ? 'true' : undefined}
+  return html`<a class="node ${kind} ${role ?? ''}" href=${page} aria-label=${words} aria-current=${isCentre ? 'true' : undefined}
     transform="translate(${x} ${y})"><title>${words}</title>
     <rect class="ring" x="-5" y="-5" width=${width + 10} height=${height + 10} rx="11" />
     <rect class="body" width=${width} height=${height} rx="7" />
@@ -56,17 +58,18 @@ function Node({ node, box: { x, y, width, height }, letters, isCentre }) {
 }
 
 /** A line gets one pixel wider for each tenfold rate. */
-const Line = ({ arrow: { kind, callsPerSecond }, line }) => html`<path class="arrow ${kind}" d=${line.path} marker-end="url(#head-${kind})"
-  stroke-width=${Math.min(4, 1.2 + Math.log10(1 + callsPerSecond)).toFixed(1)} />`;
+const Line = ({ arrow: { kind, callsPerSecond, isOpaque, isCheck }, line }) => html`<path class="arrow ${kind}" d=${line.path} marker-end="url(#head-${kind})"
+  stroke-dasharray=${isOpaque ? '7 4' : isCheck ? '2 3' : undefined} stroke-width=${Math.min(4, 1.2 + Math.log10(1 + callsPerSecond)).toFixed(1)} />`;
 
-/** Shows the rate and the errors of an arrow. The label of a bad arrow links to the page Why. */
-function Label({ arrow: { kind, callsPerSecond, open, failedShare, refusedShare, worst }, line: { x, y } }) {
+/** Shows the rate, the way and the errors of an arrow. The label of a bad arrow links to the page Why. */
+function Label({ arrow: { kind, callsPerSecond, open, failedShare, refusedShare, worst, way, isCheck }, line: { x, y } }) {
   const errors = kind === 'fair' || !failedShare ? refusedShare > 0 && `${share(refusedShare)} refused` : `${share(failedShare)} fail`;
   // If there are open connections but no new calls, show the number of connections.
   const amount = !callsPerSecond && open ? `${count(open)} open` : `${rate(callsPerSecond)}/s`;
-  const [width, height] = [8 + 6.8 * Math.max(amount.length, errors ? errors.length : 0), errors ? 30 : 16];
+  const lines = [[isCheck ? 'asks' : amount], [way, 'way'], [errors, 'errors']].filter(([words]) => words);
+  const [width, height] = [6 + Math.max(...lines.map(([words, type]) => words.length * (type === 'way' ? 6 : 6.8))), 3 + 13 * lines.length];
   const text = html`<rect x=${x - width / 2} y=${y - height / 2} width=${width} height=${height} rx="5" />
-    <text x=${x} y=${y + (errors ? -3 : 4)}>${amount}</text>${errors && html`<text class="errors" x=${x} y=${y + 11}>${errors}</text>`}`;
+    ${lines.map(([words, type], at) => html`<text class=${type} x=${x} y=${y - height / 2 + 12 + 13 * at}>${words}</text>`)}`;
   const why = kind && whyOf(worst);
   if (!why) return html`<g class="label ${kind}">${text}</g>`;
   const words = `Why? Calls from ${worst.from.workload} to ${worst.to.name}: ${reasons(worst) || errors}`;

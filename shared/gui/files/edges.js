@@ -14,14 +14,16 @@ const SHOWN = 25;
 const Share = ({ value, kind, of }) => html`
   <span class=${value >= MANY ? kind : value ? '' : 'quiet'} title=${(value && reasons(of)) || undefined}>${share(value)}</span>`;
 
+const time = (quantile) => ({ latency, connectTime }) => `${milliseconds(latency?.[quantile])}${latency && connectTime ? '*' : ''}`;
+
 /** Columns with the figures of an edge, a service or two zones. */
 export const FIGURES = [
   ['Calls/s', ({ callsPerSecond }) => rate(callsPerSecond), 'number'],
   ['Failed', (figures) => html`<${Share} value=${figures.failedShare} kind="much" of=${figures} />`, 'number'],
   ['Refused', (figures) => html`<${Share} value=${figures.refusedShare} kind="some" of=${figures} />`, 'number'],
-  ['p50 ms', ({ latency }) => milliseconds(latency?.p50), 'number wide'],
-  ['p95 ms', ({ latency }) => milliseconds(latency?.p95), 'number'],
-  ['p99 ms', ({ latency }) => milliseconds(latency?.p99), 'number wide'],
+  ['p50 ms', time('p50'), 'number wide'],
+  ['p95 ms', time('p95'), 'number'],
+  ['p99 ms', time('p99'), 'number wide'],
 ];
 
 /** Says how the bad calls of an edge ended, and links to the page Why. */
@@ -55,7 +57,8 @@ export function EdgeTable({ rows, what, kind = '', ...rest }) {
   if (!frame.current?.matches(':hover, :focus-within') || kept.current.what !== what) kept.current = { what, rows };
   const newest = new Map(rows.map((row) => [edgeKey(row), row]));
   const steady = kept.current.rows.length ? kept.current.rows.map((row) => newest.get(edgeKey(row)) ?? row) : rows;
-  return html`<div ref=${frame}><${Table} ...${rest} kind="steady ${kind}" rows=${steady} keyOf=${edgeKey} /></div>`;
+  return html`<div ref=${frame}><${Table} ...${rest} kind="steady ${kind}" rows=${steady} keyOf=${edgeKey} />
+    ${steady.some(({ connectTime }) => connectTime) && html`<p class="quiet scope">* Connect time. Ursa cannot see the queries inside a TCP connection.</p>`}</div>`;
 }
 
 /** A table of edges that names both sides. */

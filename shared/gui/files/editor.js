@@ -1,6 +1,7 @@
 // The YAML editor. It shows a diff first, then applies the change and reports which zones have it.
 import { html, useState } from './preact.js';
 import { abortsRollout, apply } from './api.js';
+import { YamlField } from './code.js';
 import { Changes } from './difference.js';
 import { Button } from './keyboard.js';
 import { Problem, useAnswer } from './parts.js';
@@ -34,7 +35,7 @@ export function Editor({ text: given, read }) {
   const aborts = abortsRollout(answer);
   const isSeen = aborts || (answer?.dryRun && answer.changes.length > 0);
   return html`
-    <textarea spellcheck=${false} aria-label="YAML" rows=${Math.min(40, text.split('\n').length + 2)} value=${text} onInput=${edit}></textarea>
+    <${YamlField} text=${text} onInput=${edit} />
     <p class="tools">
       <${Button} isBusy=${isBusy} disabled=${!text.trim()} onClick=${() => run(true)}>Show what would change<//>
       <${Button} isBusy=${isBusy} disabled=${!text.trim()} onClick=${() => run(true, true)}>Show what proxies would get<//>

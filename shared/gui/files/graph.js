@@ -30,6 +30,9 @@ function arrowOf(id, parts) {
   return { id, from, to, edges, worst, open: sum('open'), callsPerSecond: sum('callsPerSecond'), failedShare, refusedShare, kind };
 }
 
+/** Builds one arrow for each pair of nodes. Each of `parts` has an `edge`, and the ids `from` and `to`. */
+export const arrowsOf = (parts) => [...Map.groupBy(parts, ({ from, to }) => `${from} ${to}`)].map(([id, all]) => arrowOf(id, all));
+
 /** Sets two fields on the nodes of each alarm: `role` in the chain of failures, and `chain`, the id of the root cause. */
 function markChains(alarms, nodeOf) {
   alarms.forEach((alarm) => servicesOf(alarm).forEach((service) => {
@@ -64,6 +67,5 @@ export function graphOf({ edges, services, alarms }) {
     ?? nodeOf(mesh, { type: WORKLOAD, ...place, name: workload });
   const parts = edges.map((edge) => ({ edge, from: callerOf(edge.mesh, edge.from).id, to: nodeOf(edge.mesh, edge.to).id }));
   markChains(alarms, nodeOf);
-  const arrows = [...Map.groupBy(parts, ({ from, to }) => `${from} ${to}`)].map(([id, all]) => arrowOf(id, all));
-  return { nodes, arrows };
+  return { nodes, arrows: arrowsOf(parts) };
 }

@@ -2,7 +2,7 @@
 import { Graph, layout } from './dagre.js';
 
 /** The room that the label of an arrow needs. */
-const LABEL = { width: 84, height: 28, labelpos: 'c' };
+const LABEL = { width: 84, height: 40, labelpos: 'c' };
 const SPACING = { rankdir: 'LR', nodesep: 30, ranksep: 52, edgesep: 12, marginx: 6, marginy: 6 };
 
 const boxOf = ({ x, y, width, height }) => ({ x: x - width / 2, y: y - height / 2, width, height });
@@ -44,19 +44,39 @@ function zoneAfterZone(graph, { nodes, arrows }) {
 }
 
 /** Returns the SVG path of an arrow. It runs straight through each layer and bends only between layers, so it crosses no node. */
-function pathOf(source, target, points, layers) {
+function pathOf(source, target, { points, x }, layers) {
   const sign = Math.sign(target.x - source.x);
   const side = (point, size) => [point.x + (sign * size) / 2, point.y];
   const layer = (point) => layers.get(Math.round(point.x)) ?? 0;
   const stops = [
     side(source, source.width), side(source, layer(source)),
-    ...points.slice(1, -1).flatMap((point) => [side(point, -layer(point)), side(point, layer(point))]),
+    // dagre also has points at the borders of zones. Bends between these would be so steep that arrows run along a border, on each other.
+    ...points.slice(1, -1).filter((point) => layer(point) || point.x === x).flatMap((point) => [side(point, -layer(point)), side(point, layer(point))]),
     // Make the last segment straight, so that the arrowhead points at the node.
     side(target, -layer(target) - 20), side(target, -target.width),
   ];
   const text = (...pair) => pair.map((value) => value.toFixed(1)).join(' ');
   const bend = ([a, b], [c, d]) => (b === d ? `L${text(c, d)}` : `C${text((a + c) / 2, b)} ${text((a + c) / 2, d)} ${text(c, d)}`);
   return `M${text(...stops[0])}${stops.slice(1).map((stop, at) => bend(stops[at], stop)).join('')}`;
+}
+
+/**
+ * Returns a function that gives the box at which an arrow leaves or enters a node. The arrows of one side get different heights, in the order in which they
+ * go on, so that arrows of both directions do not lie on each other.
+ */
+function spreadEnds(graph, arrows) {
+  const ends = arrows.filter(({ from, to }) => from !== to).flatMap(({ id, from, to }) => {
+    const { points } = graph.edge(from, to);
+    return [[from, points[1]], [to, points.at(-2)]].map(([node, next]) => ({ id, node, next }));
+  });
+  const boxes = new Map();
+  Map.groupBy(ends, ({ node, next }) => `${node} ${next.x > graph.node(node).x}`).forEach((side) => {
+    side.toSorted((a, b) => a.next.y - b.next.y).forEach(({ id, node }, at) => {
+      const box = graph.node(node);
+      boxes.set(`${id} ${node}`, { ...box, y: box.y + box.height * ((at + 1) / (side.length + 1) - 0.5) });
+    });
+  });
+  return (id, node) => boxes.get(`${id} ${node}`);
 }
 
 /** Returns the SVG path of a service that calls itself: a loop from the node to the label and back. */
@@ -78,9 +98,10 @@ export function place(shape, room) {
   // Prefer the stretched layout even if it must be scaled down a little more, because it shows arrows between zones more clearly.
   const graph = fit(stretched) >= 0.9 * fit(compact) ? stretched : compact;
   const layers = layersOf(graph, nodes);
-  const lineOf = ({ from, to }) => {
+  const endOf = spreadEnds(graph, arrows);
+  const lineOf = ({ id, from, to }) => {
     const { points, x, y } = graph.edge(from, to);
-    return { x, y, path: from === to ? loopOf(graph.node(from), { x, y }) : pathOf(graph.node(from), graph.node(to), points, layers) };
+    return { x, y, path: from === to ? loopOf(graph.node(from), { x, y }) : pathOf(endOf(id, from), endOf(id, to), { points, x }, layers) };
   };
   const { width, height } = graph.graph();
   return {

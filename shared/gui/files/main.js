@@ -15,6 +15,7 @@ import { useAnswer } from './parts.js';
 import { Policies } from './policies.js';
 import { ByKri, Resource } from './resource.js';
 import { Rollout, Rollouts } from './rollouts.js';
+import { Tap } from './tap.js';
 import { clock } from './times.js';
 import { Traffic } from './traffic.js';
 import { Why } from './why.js';
@@ -52,6 +53,7 @@ function page(address) {
   if (first === 'apply') return html`<${Apply} />`;
   if (first === 'alarms') return html`<${OnCall} wanted=${second} />`;
   if (first === 'map') return html`<${MeshMap} wanted=${second} />`;
+  if (first === 'tap') return html`<${Tap} />`;
   if (first === 'why') return html`<${Why} />`;
   if (first === 'policies') return html`<${Policies} />`;
   if (first === 'traffic') return html`<${Traffic} searched=${second} />`;
@@ -60,6 +62,7 @@ function page(address) {
   if (first === '_kri') return html`<${ByKri} kri=${second} />`;
   if (first === 'zones') return second ? html`<${Zone} name=${second} />` : html`<${Zones} />`;
   if (first !== 'meshes') return second ? html`<${Resource} path=${path} collection=${first} />` : html`<${Collection} collection=${first} />`;
+  if (third === '_tap') return html`<${Tap} mesh=${second} service=${fourth} failed=${fifth === 'failed'} />`;
   if (third === '_why') return html`<${Why} mesh=${second} caller=${fourth} service=${fifth} />`;
   if (third === 'rollouts' && fourth) return html`<${Rollout} mesh=${second} name=${fourth} />`;
   if (fourth) return html`<${Resource} path=${path} collection=${third} />`;

@@ -6,11 +6,13 @@ import { EdgePairs, edgeKey } from './edges.js';
 import { excerptOf, faultsOf } from './excerpt.js';
 import { graphOf } from './graph.js';
 import { Health, useReport, useServices } from './health.js';
+import { ServiceLinks } from './links.js';
 import { useLive } from './live.js';
 import { count, plural } from './numbers.js';
 import { Problem, to } from './parts.js';
 import { idOf, pageOf, parseKri, titleOf } from './services.js';
 import { Findings, Headline } from './verdict.js';
+import { useWays, withWays } from './ways.js';
 
 /** The API gives at most this many edges. */
 const SIZE = 1_000;
@@ -54,7 +56,7 @@ function Finder({ nodes }) {
 const VIEWS = { all: 'all calls', faults: 'the faults and their neighbours', busiest: 'the busiest part', neighbourhood: 'one service and its neighbours' };
 
 /** Says what the map shows, and what it leaves out. */
-function Scope({ graph, excerpt: { view, nodes, arrows }, unread }) {
+function Scope({ graph, excerpt: { view, nodes, arrows }, unread, hasTcp }) {
   const faults = faultsOf(graph).filter((node) => !nodes.includes(node)).length;
   const [moreNodes, moreArrows] = [graph.nodes.size - nodes.length, graph.arrows.length - arrows.length];
   const omitted = [
@@ -62,13 +64,14 @@ function Scope({ graph, excerpt: { view, nodes, arrows }, unread }) {
     moreArrows + unread > 0 && plural(moreArrows + unread, 'arrow'),
   ].filter(Boolean);
   return html`<p class="quiet scope">The map shows ${VIEWS[view]}: ${plural(nodes.length, 'service')}.
-    ${omitted.length > 0 && ` It leaves out ${omitted.join(' and ')}.`} Select a service to see its neighbours.</p>`;
+    ${omitted.length > 0 && ` It leaves out ${omitted.join(' and ')}.`} Select a service to see its neighbours.
+    ${hasTcp && ' A dashed arrow is TCP: Ursa counts its connections, and cannot see whether the queries in them work.'}</p>`;
 }
 
 function Centre({ node: { mesh, service, ...health } }) {
   const page = pageOf(mesh, service);
   return html`<p class="centre"><b>${page ? html`<a href=${page}>${titleOf(mesh, service)}</a>` : titleOf(mesh, service)}</b>
-    ${health.state && html` <${Health} of=${health} />`}</p>`;
+    ${health.state && html` <${Health} of=${health} />`} <${ServiceLinks} mesh=${mesh} service=${service} /></p>`;
 }
 
 const EMPTY = { faults: 'No service has a fault.', neighbourhood: 'This service is unknown, or it had no calls in the last minute.' };
@@ -78,12 +81,14 @@ export function MeshMap({ wanted = '' }) {
   const { place, error: unloaded } = useLayout();
   const { edges, unread, error } = useEdges(parseKri(wanted)?.name);
   const { answer: services, error: unjudged } = useServices();
+  const ways = useWays(SIZE, unread > 0 && parseKri(wanted)?.name);
   const { alarms } = useAlarms();
   const report = useReport();
   const shown = useRef(new Set());
   const graph = edges && services && graphOf({ edges, services: services.items, alarms: alarms ?? [] });
   const excerpt = graph && excerptOf(graph, wanted, shown.current);
   if (excerpt) shown.current = new Set(excerpt.arrows.map(({ id }) => id));
+  const drawn = excerpt && withWays(excerpt, graph, ways);
   const problem = error ?? unjudged ?? unloaded;
   const centre = graph?.nodes.get(wanted);
   const isShown = (alarm) => !centre || servicesOf(alarm).some((service) => excerpt.nodes.some(({ id }) => id === idOf(alarm.mesh, service)));
@@ -97,8 +102,8 @@ export function MeshMap({ wanted = '' }) {
     ${centre && html`<${Centre} node=${centre} />`}
     ${!(excerpt && place) && !problem && html`<p class="quiet">Loading…</p>`}
     ${excerpt?.nodes.length === 0 && html`<p class="map empty">${EMPTY[excerpt.view] ?? 'No proxy has reported a call in the last minute.'}</p>`}
-    ${excerpt?.nodes.length > 0 && place && html`<div><${Drawing} place=${place} ...${excerpt} zones=${report.answer?.zones} centre=${wanted} />
-      <${Scope} graph=${graph} excerpt=${excerpt} unread=${unread} /></div>`}
+    ${excerpt?.nodes.length > 0 && place && html`<div><${Drawing} place=${place} ...${drawn} zones=${report.answer?.zones} centre=${wanted} />
+      <${Scope} graph=${graph} excerpt=${excerpt} unread=${unread} hasTcp=${drawn.arrows.some(({ isOpaque }) => isOpaque)} /></div>`}
     <${Alarms} alarms=${alarms?.filter(isShown)} />
     <${Findings} report=${report} alarms=${alarms} />
     ${excerpt?.arrows.length > 0 && html`<section><h2 id="arrows">Calls on the map</h2>

@@ -4,9 +4,9 @@ import { useAnswer, withoutHash } from './parts.js';
 import { isService, parseKri } from './services.js';
 
 const MENU = [
-  ['', 'Overview'], ['alarms', 'Alarms'], ['map', 'Map'], ['traffic', 'Traffic'], ['why', 'Why'], ['services', 'Services'], ['dataplanes', 'Proxies'],
-  ['zones', 'Zones'], ['meshes', 'Meshes'], ['policies', 'Policies'], ['rollouts', 'Rollouts'], ['history', 'History'], ['events', 'Events'],
-  ['apply', 'Apply'],
+  ['', 'Overview'], ['alarms', 'Alarms'], ['map', 'Map'], ['traffic', 'Traffic'], ['tap', 'Tap'], ['why', 'Why'], ['services', 'Services'],
+  ['dataplanes', 'Proxies'], ['zones', 'Zones'], ['meshes', 'Meshes'], ['policies', 'Policies'], ['rollouts', 'Rollouts'], ['history', 'History'],
+  ['events', 'Events'], ['apply', 'Apply'],
 ];
 const GLOBAL_ONLY = ['alarms', 'zones', 'rollouts'];
 const TITLES = new Map([...MENU, ['login', 'Log in'], ['nodes', 'Nodes'], ['meshservices', 'Services']]);
@@ -14,7 +14,7 @@ const TITLES = new Map([...MENU, ['login', 'Log in'], ['nodes', 'Nodes'], ['mesh
 /** Returns the path of the menu entry that an address belongs to. `kinds` lists the resource types. */
 function sectionOf([first = '', , third], kinds) {
   const collection = (first === 'meshes' && third) || first;
-  if (collection === '_why') return 'why';
+  if (['_why', '_tap'].includes(collection)) return collection.slice(1);
   if (collection === '_kri' || isService(collection)) return 'services';
   if (kinds.some(({ path, policy }) => policy && path === collection)) return 'policies';
   return MENU.some(([path]) => path === collection) ? collection : first;
@@ -26,6 +26,7 @@ export function titleOfPage(address) {
   const last = address.at(-1) ?? '';
   const name = parseKri(last)?.name ?? withoutHash(last);
   if (third === '_why' && first === 'meshes') return 'Why';
+  if (third === '_tap' && first === 'meshes') return `Tap: ${address[3] ?? ''}`;
   if (first === 'history' && /^\d+$/.test(second)) return `Revision ${second}`;
   if (second && ['alarms', 'map', 'traffic', 'history', 'events'].includes(first)) return `${TITLES.get(first)}: ${name}`;
   const isList = !second || (first === 'meshes' && address.length === 3);

@@ -53,7 +53,7 @@ const CHARTS = [
     ['failed', 'failed', percent('failedShare')],
     ['refused', 'refused', percent('refusedShare')],
   ] },
-  { title: 'Latency, ms', unit: 'ms', least: 2, format: milliseconds, lines: [
+  { title: 'Latency, ms', ofTcp: 'Connect time, ms', unit: 'ms', least: 2, format: milliseconds, lines: [
     ['p50', 'all', (step) => step.latency?.p50],
     ['p99', 'tail', (step) => step.latency?.p99],
   ] },
@@ -81,7 +81,7 @@ const ChangeList = ({ changes }) => changes.length > 0 && html`<p class="sums qu
   ${' '}${changes.slice(0, NAMED).map(({ revision, text }, at) => html`${at > 0 && '; '}<a href=${to('history', revision)}>${text}</a>`)}
   ${changes.length > NAMED && html`; <a href=${to('history')}>${changes.length - NAMED} more</a>`}</p>`;
 
-function Charts({ steps, range, revisions }) {
+function Charts({ steps, range, revisions, isTcp }) {
   const [pointed, point] = useState(null);
   const sum = (field) => steps.reduce((all, step) => all + step[field], 0);
   const calls = sum('calls');
@@ -94,7 +94,8 @@ function Charts({ steps, range, revisions }) {
   return html`<div class="charts">${CHARTS.map((chart) => {
     const lines = chart.lines.map(([name, kind, valueOf]) => ({ name, kind, values: steps.map(valueOf) }));
     const description = lines.map((line) => described(line, chart, times)).join(' ');
-    return html`<${Chart} ...${chart} lines=${lines} description=${description} marks=${marks} changes=${changes} pointed=${pointed} point=${point} />`;
+    return html`<${Chart} ...${chart} title=${(isTcp && chart.ofTcp) || chart.title} lines=${lines} description=${description}
+      marks=${marks} changes=${changes} pointed=${pointed} point=${point} />`;
   })}</div>
   <p class="sums">In the last ${range}: ${count(calls)} calls, ${part('failed')}, ${part('refused')}.
     ${' '}<span class="quiet">${pointed === null ? 'The faint end of a line is not complete yet.' : `The legends show ${times[pointed]}.`}</span></p>
@@ -102,8 +103,8 @@ function Charts({ steps, range, revisions }) {
 }
 
 /** Shows the charts for the calls that the API parameters in `filter` select. `about` describes these calls in the heading. */
-export function Timeline({ filter, about, isPaused }) {
-  const [range, setRange] = useState(sessionStorage.getItem(RANGE) in RANGES ? sessionStorage.getItem(RANGE) : 'hour');
+export function Timeline({ filter, about, isPaused, isTcp }) {
+  const [range, setRange] = useState(sessionStorage.getItem(RANGE) in RANGES ? sessionStorage.getItem(RANGE) : '15 minutes');
   const choose = (chosen) => {
     sessionStorage.setItem(RANGE, chosen);
     setRange(chosen);
@@ -111,7 +112,8 @@ export function Timeline({ filter, about, isPaused }) {
   const { window, step, pause = PAUSE } = RANGES[range];
   const wanted = `/traffic/history?${new URLSearchParams({ ...filter, window, step })}`;
   const { answer, path, error, at } = useLive(isPaused ? null : wanted, { pause });
-  const { answer: history } = useLive(isPaused ? null : `/_history?size=${REVISIONS}`, { pause: SHORT_PAUSE });
+  const revisions = new URLSearchParams({ size: REVISIONS, ...(filter.to && { touching: filter.to }) });
+  const { answer: history } = useLive(isPaused ? null : `/_history?${revisions}`, { pause: SHORT_PAUSE });
   const isRelevant = (entry) => !isGenerated(entry) && entry.changes.some(({ mesh }) => mesh && (!filter.mesh || mesh === filter.mesh));
   // An answer for another range or filter must not appear below this heading.
   const shown = path === wanted ? answer : undefined;
@@ -121,7 +123,7 @@ export function Timeline({ filter, about, isPaused }) {
       <${Choice} name="Time range" value=${range} choose=${choose} options=${Object.keys(RANGES).map((name) => [name, name])} /></div>
     ${error && html`<p class="problem">Could not read the history of calls${shown && ` after ${moment(at)}`}: ${error.message}</p>`}
     <${Missing} missing=${shown?.missing} />
-    ${shown && html`<${Charts} key=${path} steps=${shown.steps} range=${range} revisions=${history?.items.filter(isRelevant) ?? []} />`}
+    ${shown && html`<${Charts} key=${path} steps=${shown.steps} range=${range} isTcp=${isTcp} revisions=${history?.items.filter(isRelevant) ?? []} />`}
     ${!shown && !error && html`<p class="quiet awaited">${isPaused ? 'The page is paused.' : 'Loading…'}</p>`}
   </section>`;
 }

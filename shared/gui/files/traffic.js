@@ -6,6 +6,7 @@ import { useReport } from './health.js';
 import { useLive } from './live.js';
 import { Matrix } from './matrix.js';
 import { plural, rate, share } from './numbers.js';
+import { OutsideHosts } from './outside.js';
 import { Problem, useAnswer } from './parts.js';
 import { Zones } from './squares.js';
 import { Timeline } from './timeline.js';
@@ -68,5 +69,6 @@ export function Traffic({ searched = '' }) {
       <div class="beside">
         <${Edges} picture=${picture} path=${path} query=${query} choose=${choose} search=${{ text, write, wanted, service }} />
         ${picture.zones.length > 1 && html`<${Matrix} zones=${picture.zones} />`}
-      </div>`}`;
+      </div>
+      <${OutsideHosts} mesh=${mesh} isPaused=${isPaused} />`}`;
 }

@@ -157,7 +157,7 @@ async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
     tab.visit(&address).await?;
     tab.shows("Traffic").await?;
     tab.click("//nav/a[.='Traffic']").await?;
-    for text in ["impatient-frontend", "Roll back…", "In the last hour:"] {
+    for text in ["impatient-frontend", "Roll back…", "In the last 15 minutes:"] {
         tab.shows(text).await?;
     }
     tab.check_layout(&demo.places.bin.with_file_name("gui"), "alarm").await?;

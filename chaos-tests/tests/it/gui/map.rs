@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
 use ursa_demo::{greet, shop};
 use ursa_harness::browser::{self, ENTER, Tab};
 use ursa_harness::mesh::topology::{Topology, port};
@@ -78,9 +79,12 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     .await?;
     tab.returns("return document.querySelectorAll('.arrow').length", &json!(6)).await?;
     has(&tab, ".node.bad .name", &[]).await?;
+    let ways = "return [...new Set([...document.querySelectorAll('.way')].map((one) => one.textContent))].sort()";
+    tab.returns(ways, &json!(["HTTP · mTLS", "TCP · mTLS", "gRPC · mTLS"])).await?;
+    tab.shows("cannot see whether the queries in them work").await?;
     let before = tab.run(POSITIONS).await?;
 
-    shop::set_outage(true).await?;
+    shop::set_outage(shop::Outage::Pay, true).await?;
     // Check only the services that the map marks as failing. On a busy machine, it may also mark other services as slow.
     has(&tab, ".node.bad.root .name", &["pay"]).await?;
     has(&tab, ".node.bad.consequence .name", &["checkout"]).await?;
@@ -116,7 +120,24 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     let fields = "return [...document.querySelectorAll('main input')].map(({ value }) => value)";
     tab.returns(fields, &json!(["checkout", "pay"])).await?;
     tab.check_layout(&pictures, "why-outage").await?;
-    acknowledge(&tab, &pictures).await
+    acknowledge(&tab, &pictures).await?;
+    tap(&tab, &pictures).await
+}
+
+/// Follows an alarm's link to the failing requests, among which one has markup in its path.
+async fn tap(tab: &Tab, pictures: &Path) -> anyhow::Result<()> {
+    tab.click("//nav/a[.='Map']").await?;
+    tab.shows("Calls to checkout in east fail").await?;
+    tab.click("//section[contains(h3, 'Calls to checkout in east fail')]//a[.='Tap']")
+        .await?;
+    tab.shows("checkout-1 in east").await?;
+    let mut web = tokio::net::TcpStream::connect("127.0.1.64:20003").await?;
+    web.write_all(b"GET /<i>x HTTP/1.1\r\nhost: checkout\r\n\r\n").await?;
+    tab.shows("GET /<i>x").await?;
+    tab.check_layout(pictures, "tap").await?;
+    tab.click("//button[.='By caller']").await?;
+    has(tab, "tbody code", &["web in east"]).await?;
+    tab.check_layout(pictures, "tap-by-caller").await
 }
 
 /// Checks that the map needs neither smaller text nor more than 400 pixels, and that the buttons zoom it.

@@ -1,0 +1,14 @@
+type: Dataplane
+mesh: default
+name: catalog-2
+labels:
+  kuma.io/workload: catalog
+  app: shop
+  ursa.io/multi-zone: "true"
+networking:
+  address: 127.0.1.65
+  inbound:
+    - port: 8080
+      servicePort: 18080
+      name: http
+      protocol: http
