@@ -11,29 +11,31 @@ use super::{Error, FULL_SCAN_TIMEOUT, Local, State, db, marks, remove, remove_al
 
 /// Highest allowed ratio of the files' size to the content's size. A new copy has a ratio of about 3.
 const MAX_RATIO: u64 = 4;
-/// Bytes that the files may take in addition: two of sled's segments.
-const SLACK: u64 = 1 << 20;
+/// The fewest bytes that the files may take in addition: two of sled's segments.
+const MIN_SLACK: u64 = 1 << 20;
 
 impl Local {
     /// Replaces the database with a copy if it wastes space. Reads and writes wait during the copy. After a failure, the old database stays.
-    pub(super) async fn compact(&self) {
+    ///
+    /// Up to `slack` wasted bytes are accepted, because a process keeps 10 to 20 MiB more memory once it has made copies.
+    pub(super) async fn compact(&self, slack: u64) {
         let local = self.clone();
-        let compacted = tokio::task::spawn_blocking(move || db::guarded(|| local.compact_if_wasteful()));
+        let compacted = tokio::task::spawn_blocking(move || db::guarded(|| local.compact_if_wasteful(slack.max(MIN_SLACK))));
         if let Ok(Ok(Err(error))) = lease::within(FULL_SCAN_TIMEOUT, compacted).await {
             tracing::warn!(error = %Chain(&error), "the node's own database cannot be compacted: it will be tried again when it has grown");
         }
     }
 
-    fn compact_if_wasteful(&self) -> Result<(), Error> {
+    fn compact_if_wasteful(&self, slack: u64) -> Result<(), Error> {
         let check_again_after = |size: u64| self.0.next_compaction.store(size + size / 8, Ordering::Relaxed);
         let size = match &*self.0.state.read() {
             State::Open(db) => {
                 let size = db.file_bytes()?;
-                if size <= self.0.next_compaction.load(Ordering::Relaxed) {
+                if size <= self.0.next_compaction.load(Ordering::Relaxed).max(slack) {
                     return Ok(());
                 }
                 check_again_after(size);
-                Some(size).filter(|_| db.content_bytes().is_ok_and(|content| size > content * MAX_RATIO + SLACK))
+                Some(size).filter(|_| db.content_bytes().is_ok_and(|content| size > content * MAX_RATIO + slack))
             }
             State::Without | State::Closed => None,
         };

@@ -282,7 +282,7 @@ impl EventLog {
             Ok(state)
         });
         *writer = Some(state.await?);
-        self.0.local.compact().await;
+        self.0.local.compact(keep.max_bytes).await;
         Ok(())
     }
 

@@ -139,7 +139,7 @@ async fn lasting_rows_among_short_lived_ones_do_not_fill_the_disk() {
             local.apply(batch).await.unwrap();
         }
         local.flush().await.unwrap();
-        local.compact().await;
+        local.compact(0).await;
     }
     let size = local.ask(OP_TIMEOUT, Db::file_bytes).await.unwrap();
     assert!(size <= 2 << 20, "{size}");
