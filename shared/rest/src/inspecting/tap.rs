@@ -70,6 +70,7 @@ async fn get(call: Call) -> Answer<Update> {
             tapped.ticker.tick().await;
             let earlier = std::mem::replace(&mut update, tapped.ask().await);
             update.calls.splice(0..0, earlier.calls);
+            update.notes = Vec::from_iter(BTreeSet::from_iter(earlier.notes.into_iter().chain(update.notes)));
         }
         return ok(&update);
     }
