@@ -265,10 +265,14 @@ async fn suggestion_allows_just_the_called_hosts(web: &Machine, zone: &Machine, 
     wait::until("another host is refused", async || !passes("evil.example.test")).await;
     assert!(passes("pay.example.test") && passes("pay.example.test:7000") && !passes("pay.example.test:7001"));
     let hosts = async || get("/traffic?to=passthrough")["edges"][0]["hosts"].as_array().unwrap().clone();
-    wait::for_state("the blocked call is shown", hosts, |hosts| {
+    let hosts = wait::for_state("the blocked call is shown", hosts, |hosts| {
         hosts.iter().any(|host| host["port"] == 7001 && host["blocked"] == 1)
     })
     .await;
+    assert!(
+        hosts.iter().all(|host| host["addresses"] == json!([CONTROL_PLANE])),
+        "calls within the mesh are listed: {hosts:?}"
+    );
     assert_eq!(suggested().await, policy, "refused calls are not suggested");
     ask(zone, data, "DELETE", &path, &Value::Null);
     wait::until("everything gets out again", async || passes("evil.example.test")).await;
