@@ -121,7 +121,7 @@ nightly-faults:
 	@$(MAKE) --no-print-directory test-long
 	@$(MAKE) --no-print-directory chaos
 	@$(MAKE) --no-print-directory together DURATION=1h
-	@$(MAKE) --no-print-directory soak PROGRAMS=$(BIN) MINUTES=30
+	@$(MAKE) --no-print-directory soak PROGRAMS=$(BIN)
 	@$(MAKE) --no-print-directory bench-large PROGRAMS=$(BIN)
 
 nightly-seeds:
