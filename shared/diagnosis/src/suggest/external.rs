@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use serde_json::json;
 use ursa_model::{
     Kind,
-    kind::mesh_passthrough::{Match, MatchType, MeshPassthrough, Protocol},
+    kind::mesh_passthrough::{Conf, Match, MatchType, Protocol},
     labels,
 };
 use ursa_traffic::{
@@ -15,14 +15,15 @@ use ursa_traffic::{
 };
 
 use super::{Suggestion, Suggestions, policy};
-use crate::why::MeshState;
+use crate::{evidence, why::MeshState};
 
+/// Suggests one allow-list for each workload. Lists the hosts that it leaves out in `skipped`, with the reason.
 pub fn external(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
-    let stored = state.catalog.list_in(Kind::MeshPassthrough, state.mesh);
-    let stored = stored
-        .iter()
-        .filter_map(|policy| policy.spec::<MeshPassthrough>().ok()?.default.append_match);
-    let allowed: Vec<Match> = stored.flatten().collect();
+    let proxies = BTreeMap::from_iter(state.proxies.iter().map(|proxy| (evidence::caller(&proxy.resource), proxy)));
+    let allowed_for = |workload: &Caller| {
+        let matched = state.picture.matched(proxies.get(workload)?);
+        matched.proxy.get(&Kind::MeshPassthrough)?.conf::<Conf>()?.append_match
+    };
     let mut found = Suggestions::default();
     for Flow { edge, counts, .. } in flows.iter().filter(|flow| flow.edge.to.is_passthrough()) {
         let title = format!("{} in {}", edge.from, edge.from.zone);
@@ -37,6 +38,8 @@ pub fn external(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
             Vec::new(),
             vec![format!("{title} may then call only these hosts outside of the mesh:")],
         );
+        let has_http = counts.hosts.iter().any(|host| host.protocol == outside::Protocol::Http);
+        let allowed = has_http.then(|| allowed_for(&edge.from)).flatten().unwrap_or_default();
         for host in &counts.hosts {
             match matches_of(host, &allowed) {
                 Err(reason) => found.skipped.push(format!("{title} to {host}: {reason}")),
@@ -64,7 +67,7 @@ pub fn external(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
     found
 }
 
-/// Returns the matches that allow a host, with a remark for the user, or the reason to allow none. `allowed` has the mesh's present matches.
+/// Returns the matches that allow a host, with a remark for the user, or the reason to allow none. `allowed` has the workload's present matches.
 fn matches_of(host: &Host, allowed: &[Match]) -> Result<(Vec<Match>, &'static str), &'static str> {
     if host.blocked > 0 && host.blocked == host.connections {
         return Err("the sidecar has blocked all these connections");
@@ -102,7 +105,7 @@ fn matches_of(host: &Host, allowed: &[Match]) -> Result<(Vec<Match>, &'static st
             };
             let kept = Some(Vec::from_iter(allowed.iter().filter(fits).cloned())).filter(|kept| !kept.is_empty());
             (
-                kept.ok_or("no MeshPassthrough allows requests to it")?,
+                kept.ok_or("no MeshPassthrough allows these requests, or the workload has no proxy at the moment")?,
                 "; as a MeshPassthrough allows it today",
             )
         }

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels};
-use ursa_traffic::{Callee, ledger::Flow};
+use ursa_traffic::{Callee, ledger::Flow, outside};
 
-use super::{Suggestions, permissions, timeouts};
+use super::{Suggestions, external, permissions, timeouts};
 use crate::why::{
     MeshState,
     tests::{FRONTEND, Mesh, NOW, labels, permission},
@@ -200,4 +200,30 @@ fn names_are_short_and_tell_ports_apart() {
     let long = "a".repeat(200);
     assert_ne!(name(&long, "1"), name(&long, "2"));
     assert_eq!(name(&long, "1").len(), super::MAX_NAME);
+}
+
+#[test]
+fn a_workload_does_not_get_the_outside_hosts_of_another() {
+    let mut mesh = Mesh::new();
+    let http = |kind: &str, value: &str| json!({"type": kind, "value": value, "port": 80, "protocol": "http"});
+    let own = json!([http("Domain", "a.example.com")]);
+    let wide = json!([http("Domain", "*.example.com"), http("CIDR", "192.0.2.0/24")]);
+    for (zone, matches) in [("east", &own), ("west", &wide)] {
+        let spec = json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/zone": zone}}, "default": {"appendMatch": matches}});
+        mesh.store(Kind::MeshPassthrough, zone, Labels::new(), spec);
+    }
+    let mut calls = flow(FRONTEND, Callee::passthrough(), 0);
+    calls
+        .counts
+        .hosts
+        .extend(["a.example.com", "b.example.com"].map(|host| outside::Host {
+            host: host.to_owned(),
+            port: 80,
+            protocol: outside::Protocol::Http,
+            connections: 1,
+            ..outside::Host::default()
+        }));
+    let found = suggested(&mesh, external, &[calls]);
+    assert_eq!(specs(&found)[0]["default"]["appendMatch"], own);
+    assert!(found.skipped[0].contains("b.example.com"), "{:?}", found.skipped);
 }
