@@ -74,6 +74,9 @@ fn shortened(name: &str) -> String {
 
 fn table(by: &str, update: &Update) -> String {
     let top = update.top.clone().unwrap_or_default();
+    if top.groups.is_empty() && update.proxies == 0 {
+        return "No proxy is tapped, so the calls are unknown.\n".to_owned();
+    }
     if top.groups.is_empty() {
         return format!("The tap has seen no such call in the last {}.\n", in_words(top.seconds));
     }
@@ -92,4 +95,24 @@ fn table(by: &str, update: &Update) -> String {
         in_words(top.seconds),
         more(top.group_count, top.groups.len())
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_tapped_proxy_the_calls_are_unknown() {
+        let shown = |proxies| {
+            table(
+                "path",
+                &Update {
+                    proxies,
+                    ..Update::default()
+                },
+            )
+        };
+        assert!(shown(0).contains("unknown"));
+        assert!(shown(1).contains("no such call"));
+    }
 }
