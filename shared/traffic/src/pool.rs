@@ -52,7 +52,7 @@ struct Churn {
     brief: f64,
     /// Bytes per new connection, in the last readings that had one. They differ if a greeting comes in the reading after its connection.
     greetings: [f64; 3],
-    /// Whether the hang is proven. It stays so when the service runs out of connections, and begins to refuse them at once.
+    /// Whether the pool counts as hung. It stays so when the service runs out of connections, and begins to refuse them at once.
     is_hung: bool,
     /// Rises with each reading that does not look like a hang, and falls with each that does.
     doubts: u32,
