@@ -43,6 +43,9 @@ pub enum Command {
         /// Settings of `install`
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
+        /// Hold a copy of the rules that a reload of the firewall cannot remove
+        #[arg(long, env = "URSA_REDIRECT_COPY", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+        copy: Option<bool>,
     },
     /// Turn DNS redirection on or off; the unit of the resolver runs this
     Dns {
@@ -294,7 +297,7 @@ impl Command {
             Self::Install(args) => args.run(),
             Self::Uninstall(args) => args.run(),
             Self::Show(args) => args.run(),
-            Self::Keep { config } => keep(config),
+            Self::Keep { config, copy } => keep(config, copy.unwrap_or(true)),
             Self::Closed { direct, redirected } => {
                 let host = Host::default();
                 let [direct, redirected] = [direct, redirected].map(|ports| ports.iter().copied().collect());
@@ -314,13 +317,19 @@ impl Command {
     }
 }
 
-fn keep(settings: &Path) -> Result<(), Failure> {
+fn keep(settings: &Path, with_copy: bool) -> Result<(), Failure> {
     let host = Host::default();
-    host.keep(|| {
+    let install = || {
         // Read the file each time, because another `install --persist` may have changed it.
         let config: Config = ursa_runtime::config::load_with_env(Some(settings), [], json!({}))?;
-        host.install(&config, None).map(drop).map_err(Failure::from)
-    })
+        match host.install(&config, None) {
+            // Storing the checksum fails if the table is removed again meanwhile. The next pass installs it.
+            Ok(_) | Err(Error::Checksum(_)) => Ok(()),
+            Err(error) => Err(Failure::from(error)),
+        }
+    };
+    // `uninstall` removes the file.
+    host.keep(with_copy, || settings.exists(), install)
 }
 
 fn dns_on() -> Result<(), Failure> {

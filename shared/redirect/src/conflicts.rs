@@ -34,7 +34,7 @@ struct Others {
 /// Returns one message for each conflict. `captured` are the inbound ports that we redirect. Unreadable rules are skipped.
 pub(crate) fn find(tools: &Tools, machine: &Machine, captured: &[Ports]) -> Vec<String> {
     let mut others = Others::default();
-    others.read_nftables(&tools.list(&["ruleset"]).ok().flatten().unwrap_or_default());
+    others.read_nftables(&tools.ruleset());
     // List a legacy table only if it exists, because listing it would create it.
     for (family, program) in [("ip", "iptables-legacy-save"), ("ip6", "ip6tables-legacy-save")] {
         if machine.has_legacy("nat", family) {

@@ -61,7 +61,7 @@ struct Firewall {
 /// Returns the ports that the firewall blocks. It checks the ports in `direct`, where programs listen, and those in `redirected`, where
 /// sidecars listen. If the rules cannot be read, the ports count as open.
 pub(crate) fn closed(tools: &Tools, machine: &Machine, direct: &BTreeSet<u16>, redirected: &BTreeSet<u16>) -> Vec<Closed> {
-    let ruleset = tools.list(&["ruleset"]).ok().flatten().unwrap_or_default();
+    let ruleset = tools.ruleset();
     let mut all = read_nftables(&ruleset);
     for (family, program) in [("ip", "iptables"), ("ip6", "ip6tables")] {
         // iptables-nft stores its rules in nftables, but nft cannot decode all of them. So read them with iptables' own tool.

@@ -14,6 +14,10 @@ use crate::table::Table;
 use crate::tools::{self, Call, Tools};
 use crate::values::User;
 
+/// The address that a machine with only IPv6 gets on its loopback interface. Virtual IPs are IPv4, and with `AI_ADDRCONFIG` glibc asks for
+/// such addresses only if the machine has one besides 127.0.0.1. Source: glibc, `sysdeps/unix/sysv/linux/check_pf.c`.
+const SECOND_LOOPBACK: &str = "127.0.0.6/32";
+
 /// The error of an operation that changes the redirection.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -27,6 +31,8 @@ pub enum Error {
     Absent,
     #[error("the redirection was uninstalled on this machine: run `dataplane transparent-proxy install` to restore it")]
     Off,
+    #[error("cannot follow the kernel's nftables rules")]
+    Netlink(#[source] std::io::Error),
     /// The rules are in force, and only their checksum is missing.
     #[error(
         "the redirection is installed, but its checksum could not be stored: run the command again, or `dataplane transparent-proxy uninstall`"
@@ -93,13 +99,18 @@ impl Host {
             call: self.tools.load(&ruleset::ruleset(&settings)),
             undo: None,
         });
+        // A Pod, which redirects SSH too, publishes no ports. The step may fail, because it needs further kernel modules.
+        if !settings.inbound.is_empty() && !config.redirect_ssh {
+            steps.push(Step::Try(self.tools.load(ruleset::PUBLISHED)));
+        }
         if program.is_some() {
             steps.extend(self.files.start(self.machine.has_systemd()));
         }
         Ok((settings, steps))
     }
 
-    /// Installs these settings, replacing older ones. Open connections are not affected.
+    /// Installs these settings, replacing older ones. Open connections are not affected, unless somebody had removed the rules. Then the
+    /// connections that bypass the sidecar are closed.
     ///
     /// # Errors
     /// The process lacks permission, the settings are invalid, or a step fails and the earlier steps are rolled back. If only storing the checksum
@@ -107,12 +118,16 @@ impl Host {
     pub fn install(&self, config: &Config, program: Option<&Path>) -> Result<Settings, Error> {
         self.check_rights()?;
         let (settings, steps) = self.plan(config, program)?;
+        let was_bypassed = self.is_bypassed();
         self.run(&steps)?;
+        if was_bypassed && let Err(error) = self.close_bypasses(&settings) {
+            eprintln!("warning: the rules were missing, and callers may still be connected without the sidecar: {error}");
+        }
         self.note().map_err(Error::Checksum)?;
         Ok(settings)
     }
 
-    fn check_rights(&self) -> Result<(), tools::Error> {
+    pub(crate) fn check_rights(&self) -> Result<(), tools::Error> {
         if self.machine.may_change_network() {
             Ok(())
         } else {
@@ -146,8 +161,14 @@ impl Host {
     /// source address of the routes; `None` means the machine's current address.
     fn add_routes(&self, settings: &Settings, source: Option<Ipv4Addr>) -> Vec<Step> {
         let routed = self.machine.routed();
-        let source = source.map(|source| source.to_string());
         let mut steps = Vec::new();
+        if source == Some(Ipv4Addr::LOCALHOST) {
+            steps.push(Step::Run {
+                call: self.second_loopback("replace"),
+                undo: (!self.has_second_loopback()).then(|| self.second_loopback("del")),
+            });
+        }
+        let source = source.map(|source| source.to_string());
         for range in VIRTUAL_IPS {
             let mut arguments = vec!["route", "replace", range, "dev", "lo"];
             arguments.extend(source.iter().flat_map(|source| ["src", source]));
@@ -169,6 +190,15 @@ impl Host {
         Call::new(&self.tools.ip, &["route", "del", range, "dev", "lo"])
     }
 
+    fn second_loopback(&self, verb: &str) -> Call {
+        Call::new(&self.tools.ip, &["addr", verb, SECOND_LOOPBACK, "dev", "lo"])
+    }
+
+    fn has_second_loopback(&self) -> bool {
+        let addresses = Call::new(&self.tools.ip, &["-4", "addr", "show", "dev", "lo"]).run();
+        addresses.is_ok_and(|addresses| addresses.contains(SECOND_LOOPBACK))
+    }
+
     fn passthrough6(&self, verb: &str) -> Call {
         let address = format!("{PASSTHROUGH6}/128");
         Call::new(&self.tools.ip, &["-6", "addr", verb, &address, "dev", "lo"])
@@ -180,6 +210,9 @@ impl Host {
         let mut steps = vec![without_undo(self.tools.load(&ruleset::delete()))];
         let routed = self.machine.routed();
         steps.extend(routed.into_iter().map(|range| without_undo(self.remove_route(range))));
+        if self.has_second_loopback() {
+            steps.push(without_undo(self.second_loopback("del")));
+        }
         if self.machine.has_passthrough6() {
             steps.push(without_undo(self.passthrough6("del")));
         }

@@ -1,80 +1,66 @@
-//! Restores the redirection when somebody removes it.
+//! Keeps the redirection in force when somebody removes its table.
 //!
-//! `nft flush ruleset` removes all tables. Debian's `nftables.service` runs it whenever it starts, stops or reloads, and so do other tools. Until the
-//! table is back, callers reach the application without an identity check. So this module follows the kernel's events with `nft monitor`, which works
-//! whichever tool removed the table.
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+//! `nft flush ruleset` removes all tables. Debian's `nftables.service` runs it whenever it starts, stops or reloads, and so do other tools. This
+//! module follows the kernel's events, and installs the table again. Meanwhile a [`crate::copy`] redirects. Without a copy, callers reach the
+//! application without an identity check, and [`crate::bypass`] closes their connections afterwards.
 use std::time::Duration;
 
-use crate::host::{Error, Host};
-use crate::tools;
+use ursa_runtime::error::Chain;
 
-/// An nft script that creates and deletes a table, to test whether `nft monitor` reports events.
-const PROBE: &str = "add table inet ursa_watch\ndelete table inet ursa_watch\n";
-/// How long to wait for an event from `nft monitor`. The program starts within milliseconds, but does not report when it is listening.
-const ANSWER: Duration = Duration::from_millis(500);
-/// Capacity of the event queue. When the queue is full, the reader blocks and the kernel may drop events. nft then reports the lost events,
-/// and that report also triggers a check of the table.
-const EVENTS: usize = 64;
+use crate::copy::{TableCopy, has_rules};
+use crate::host::{Error, Host};
+use crate::netlink::Socket;
+use crate::ruleset::TABLE;
+use crate::tools::Call;
+
+/// Maximum pause after a failed installation.
+const RETRY: Duration = Duration::from_secs(5);
+const NO_COPY: &str = "warning: a reload of the firewall will interrupt the redirection";
 
 impl Host {
-    /// Calls `install` whenever the nftables table is missing. Returns `Ok` only if `nft monitor` exits.
+    /// Calls `install` whenever the nftables table is missing or empty. `is_wanted` says whether to retry after a failure.
     ///
     /// # Errors
-    /// nft cannot be started or queried, or `install` fails.
-    pub(crate) fn keep<E: From<Error>>(&self, install: impl Fn() -> Result<(), E>) -> Result<(), E> {
-        let events = self.removals()?;
+    /// The kernel cannot be queried, or `install` fails while there is no copy.
+    pub(crate) fn keep<E: From<Error> + std::error::Error + 'static>(
+        &self,
+        with_copy: bool,
+        is_wanted: impl Fn() -> bool,
+        install: impl Fn() -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.check_rights().map_err(Error::from)?;
+        let events = Socket::subscribe().map_err(Error::Netlink)?;
+        let mut copy = TableCopy::new().map_err(Error::Netlink)?;
+        let (with_copy, mut has_warned) = (with_copy && self.supports_copy(), false);
         loop {
-            self.tools.apply(PROBE).map_err(Error::from)?;
-            match events.recv_timeout(ANSWER) {
-                Ok(()) => break,
-                Err(RecvTimeoutError::Timeout) => {}
-                // nft has printed the reason to standard error.
-                Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            }
-        }
-        loop {
-            // Empty the queue first, because one change may cause many events.
-            while events.try_recv().is_ok() {}
-            if self.table().map_err(Error::from)?.is_none() {
+            let mut timeout = None;
+            if !has_rules(TABLE).map_err(Error::Netlink)? {
                 match install() {
                     Ok(()) => eprintln!("somebody removed the redirection of traffic to the sidecar: it is installed again"),
-                    // The table was removed again during the installation.
-                    Err(_) if events.recv_timeout(ANSWER).is_ok() => continue,
+                    // An exit would remove the copy too.
+                    Err(why) if copy.exists() && is_wanted() => {
+                        eprintln!("error: only the copy of the rules redirects traffic: {}", Chain(&why));
+                        timeout = Some(RETRY);
+                    }
                     Err(why) => return Err(why),
                 }
             }
-            if events.recv().is_err() {
-                return Ok(());
+            if with_copy && let Err(why) = copy.update() {
+                if !std::mem::replace(&mut has_warned, true) {
+                    eprintln!("{NO_COPY}: the rules cannot be copied: {why}");
+                }
+                // An outdated copy would redirect what the table no longer does.
+                copy = TableCopy::new().map_err(Error::Netlink)?;
             }
+            events.wait(timeout).map_err(Error::Netlink)?;
         }
     }
 
-    /// Returns a channel with one message for each table that is created or deleted.
-    fn removals(&self) -> Result<Receiver<()>, Error> {
-        let mut monitor = Command::new(&self.tools.nft)
-            // Do not use `monitor destroy tables`. nft 1.1 parses `destroy` as a command there, and rejects it.
-            .args(["monitor", "tables"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(|source| tools::Error::Run {
-                program: self.tools.nft.display().to_string(),
-                source,
-            })?;
-        let (sender, receiver) = sync_channel(EVENTS);
-        let lines = monitor.stdout.take().map(|output| BufReader::new(output).lines());
-        std::thread::spawn(move || {
-            for _ in lines.into_iter().flatten().map_while(Result::ok) {
-                if sender.send(()).is_err() {
-                    break;
-                }
-            }
-            let _ = monitor.kill();
-            let _ = monitor.wait();
-        });
-        Ok(receiver)
+    /// Whether the kernel has tables with an owner, and nft can list them. Warns if not.
+    fn supports_copy(&self) -> bool {
+        let check = Call::new(&self.tools.nft, &["--check", "add table inet ursa_check { flags owner; }"]).run();
+        check
+            .inspect_err(|_| eprintln!("{NO_COPY}: preventing that needs Linux 5.12 and nftables 0.9.9"))
+            .is_ok()
     }
 }

@@ -6,16 +6,20 @@
 //! Invariants, each with a test in `tests/it`:
 //! - A change is applied completely or not at all, and can be repeated.
 //! - Open connections survive a change, and an uninstall.
+//! - While `keep` runs, a reload of the firewall lets nobody in, and breaks no connection.
 //! - The ports of the SSH server are never redirected.
 //! - DNS is only redirected while a resolver runs.
 
+mod bypass;
 mod command;
 pub mod config;
 mod conflicts;
+mod copy;
 mod firewall;
 mod host;
 mod keep;
 pub mod machine;
+mod netlink;
 mod persist;
 pub mod plan;
 pub mod ruleset;

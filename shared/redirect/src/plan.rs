@@ -118,8 +118,8 @@ pub fn script(steps: &[Step]) -> String {
     for step in steps {
         // Writing to a String cannot fail.
         let _ = match step {
-            Step::Run { call, .. } => writeln!(text, "{}", typed(call)),
-            Step::Try(call) => writeln!(text, "{} || true", typed(call)),
+            Step::Run { call, .. } => writeln!(text, "{}", typed(call, "")),
+            Step::Try(call) => writeln!(text, "{}", typed(call, " || true")),
             Step::Write { path, text: content } => {
                 let (dir, path) = (path.parent().unwrap_or(Path::new("/")), quoted(&path.to_string_lossy()));
                 let dir = quoted(&dir.to_string_lossy());
@@ -136,13 +136,14 @@ pub fn script(steps: &[Step]) -> String {
     text
 }
 
-fn typed(call: &Call) -> String {
+/// Renders a call. `suffix` ends its first line, before any input.
+fn typed(call: &Call, suffix: &str) -> String {
     let words = std::iter::once(call.program.to_string_lossy().into_owned()).chain(call.arguments.iter().cloned());
     let line = words.map(|word| quoted(&word)).collect::<Vec<_>>().join(" ");
     if call.input.is_empty() {
-        line
+        line + suffix
     } else {
-        format!("{line} <<'{END}'\n{}{END}", call.input)
+        format!("{line} <<'{END}'{suffix}\n{}{END}", call.input)
     }
 }
 

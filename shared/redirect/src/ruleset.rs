@@ -14,6 +14,8 @@ pub const TABLE: &str = "ursa";
 pub const VIRTUAL_IPS: [&str; 3] = ["241.0.0.0/8", "242.0.0.0/8", "243.0.0.0/8"];
 
 const RULES: &str = include_str!("ursa.nft");
+/// The nft script that adds the rules for the published ports of containers to the table.
+pub(crate) const PUBLISHED: &str = include_str!("published.nft");
 const OFF: &str = include_str!("off.nft");
 const REFUSE: &str = include_str!("refuse.nft");
 

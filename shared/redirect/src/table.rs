@@ -5,9 +5,9 @@ use serde_json::Value;
 
 use crate::ruleset::{Queries, note};
 
-/// The nftables sets that the table's checksum ignores: the two sets that the commands `dns on` and `dns off` change, and `notes`, which
-/// stores the checksum itself.
-const CHANGING: [&str; 3] = ["dns4", "dns6", "notes"];
+/// The nftables sets that the table's checksum ignores: the two sets that the commands `dns on` and `dns off` change, `notes`, which
+/// stores the checksum itself, and the sets that rules fill.
+const CHANGING: [&str; 5] = ["dns4", "dns6", "notes", "unrouted", "published"];
 
 /// Ursa's nftables table, as read from the kernel.
 #[derive(Clone, Debug)]

@@ -1,10 +1,12 @@
 //! Runs external programs such as `nft` and `ip`. When a program fails, the error tells the user how to fix the problem.
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
+use crate::copy::COPY;
 use crate::ruleset::TABLE;
 
 /// Folders to search if a program is not on PATH. The PATH of an ordinary user or of a bare `env` lacks them.
@@ -115,7 +117,7 @@ impl Call {
                 let mut elsewhere = SYSTEM_FOLDERS.iter().map(|folder| Path::new(folder).join(&self.program));
                 let found = elsewhere.find(|path| is_name && path.is_file());
                 let (package, fedora) = match self.program.file_name() {
-                    Some(name) if name == "ip" => ("iproute2", "iproute"),
+                    Some(name) if name == "ip" || name == "ss" => ("iproute2", "iproute"),
                     _ => ("nftables", "nftables"),
                 };
                 let missing = Error::Missing {
@@ -208,6 +210,21 @@ impl Tools {
             Some(Value::Array(objects)) => Ok(Some(objects)),
             _ => Err(Error::Answer),
         }
+    }
+
+    /// Lists the tables of other programs, and skips those that cannot be read. It avoids `nft -j list ruleset`, because nft 1.0.6 corrupts
+    /// its memory when it prints a table with one flag, such as [`COPY`] (`table_flags_json` in its `src/json.c`).
+    pub(crate) fn ruleset(&self) -> Vec<Value> {
+        let list = |what: &[&str]| self.list(what).ok().flatten().unwrap_or_default();
+        let chains = list(&["chains"]);
+        let tables = chains
+            .iter()
+            .filter_map(|one| one.pointer("/chain/family")?.as_str().zip(one.pointer("/chain/table")?.as_str()));
+        let others = BTreeSet::from_iter(tables.filter(|table| !matches!(*table, ("inet", TABLE | COPY))));
+        others
+            .into_iter()
+            .flat_map(|(family, name)| list(&["table", family, name]))
+            .collect()
     }
 
     /// Lists Ursa's table. Returns `None` if it is missing.

@@ -153,16 +153,18 @@ fn it_comes_back_when_somebody_removes_it() {
     };
     let settings = lab.file("redirect.yaml", "kuma_dp_user: 5678\ninbound_ports: [8080]\n");
     lab.begin(&format!("keep --config {}", settings.display()));
-    let wait = |lab: &Lab| lab.vm("timeout 10 sh -c 'until nft list map inet ursa ports 2>&1 | grep -q 8080; do :; done'");
+    let wait =
+        |lab: &Lab| lab.vm("timeout 10 sh -c 'until nft list table inet ursa 2>&1 | tr -d \\\\n | grep -q sum-.*redirect; do :; done'");
     wait(&lab);
     // Debian's nftables.service removes the rules like this when it starts and stops. They must come back every time.
-    for removal in ["flush ruleset", "delete table inet ursa", "flush ruleset"] {
+    for removal in ["flush ruleset", "delete table inet ursa", "flush table inet ursa"] {
         lab.vm(&format!("nft {removal}"));
         wait(&lab);
         assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "sidecar:15006", "{removal}");
     }
     // If a later `install` changes the settings, the running `keep` command must not restore the old ones.
     lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8081");
+    lab.vm("timeout 10 sh -c 'while nft list ruleset | grep -qw 8080; do :; done'");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "app:8080");
 }
 
@@ -193,4 +195,17 @@ fn it_comes_back_after_a_reboot() {
 
     lab.redirect(&format!("uninstall --root {root}"));
     assert_eq!(lab.vm(&format!("find {root} -type f -o -type l")), "");
+}
+
+#[test]
+fn a_machine_with_only_ipv6_can_look_up_virtual_ips() {
+    let Some(lab) = Lab::new() else { return };
+    // `getent` calls `getaddrinfo` with `AI_ADDRCONFIG`.
+    let finds_ipv4 = || lab.run("vm", "getent ahostsv4 241.7.9.4").status.success();
+    lab.vm("ip -4 addr flush dev eth0; ip -4 addr flush dev eth1");
+    lab.redirect(INSTALL);
+    assert!(finds_ipv4());
+    assert_eq!(lab.call("vm", APP, "tcp", "241.7.9.4:80"), "sidecar:15001");
+    lab.redirect("uninstall --now");
+    assert!(!finds_ipv4());
 }

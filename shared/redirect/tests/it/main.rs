@@ -7,3 +7,4 @@ mod lab;
 mod landing;
 mod life;
 mod neighbours;
+mod reload;

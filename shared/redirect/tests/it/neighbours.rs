@@ -1,5 +1,5 @@
 //! Tests with other programs on the machine: the SSH server, other rules, and changes to the table.
-use crate::lab::{APP, Lab};
+use crate::lab::{APP, Lab, SIDECAR};
 
 const INSTALL: &str = "install --kuma-dp-user 5678 --inbound-ports 8080";
 
@@ -38,6 +38,22 @@ fn we_decide_before_another_dnat() {
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "sidecar:15006");
     lab.redirect("uninstall");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "app:8081");
+}
+
+#[test]
+fn the_sidecar_reaches_a_published_port() {
+    let Some(lab) = Lab::new() else { return };
+    lab.redirect(INSTALL);
+    lab.vm("nft add table ip nat; nft 'add chain ip nat OUTPUT { type nat hook output priority -100; }'");
+    lab.vm("nft add rule ip nat OUTPUT tcp dport 8080 dnat to 198.18.1.2");
+    let call = |route_localnet: u8| {
+        lab.vm(&format!("echo {route_localnet} >/proc/sys/net/ipv4/conf/eth1/route_localnet"));
+        lab.call_from("vm", SIDECAR, "127.0.0.6", ("198.18.0.10", 8080))
+    };
+    assert_eq!(call(1), "behind:8080", "a DNAT that works stays in force");
+    assert_eq!(call(0), "app:8080", "the server that stands for docker-proxy");
+    assert_eq!(lab.call("vm", APP, "tcp", "198.18.0.10:8080"), "behind:8080");
+    assert!(!lab.redirect("show -o json").contains("altered"));
 }
 
 #[test]
