@@ -322,6 +322,12 @@ async fn sigterm_drains_and_ends_with_zero() {
         get(site.ready, "/ready").await.is_ok_and(|answer| answer.ends_with("TERMINATING"))
     })
     .await;
+    // SIGUSR1 reopens the logs, and does not cut the drain short.
+    signal(&program, Signal::SIGUSR1);
+    wait::until("the logs are reopened", async || {
+        program.output().contains("Envoy reopens its log files")
+    })
+    .await;
     app.release();
     assert!(slow.await.unwrap().unwrap().ends_with("whole"));
     assert_eq!(program.ended().await.code(), Some(0), "{}", program.output());

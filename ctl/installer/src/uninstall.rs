@@ -77,7 +77,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
     if arguments.keep_data {
         println!("Ursa is removed. {CONFIGURATION} and {STATE} are still there.");
     } else {
-        for folder in [CONFIGURATION, STATE] {
+        for folder in [CONFIGURATION, STATE, "/var/log/ursa"] {
             remove(folder)?;
         }
         for user in USERS {

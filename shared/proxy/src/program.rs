@@ -12,7 +12,7 @@ use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_runtime::lock::DataLock;
@@ -154,6 +154,7 @@ pub fn run(
 ) -> BoxFuture<'static, Result<ExitStatus, Error>> {
     Box::pin(async move {
         tls::install_provider();
+        let rotations = signal(SignalKind::user_defined1()).map_err(Error::Runtime)?;
         spec.dynamic_metadata.extend(host.host_ip.map(|ip| (HOST_IP.to_owned(), ip)));
         let Loaded {
             control_planes,
@@ -191,6 +192,7 @@ pub fn run(
         let late = of_envoy.child();
         let (readiness, beside) = (Readiness::until(tasks.cancel_token()), Readiness::new());
         let (phase, phases) = watch::channel(Phase::Starting);
+        reopen_logs(&of_envoy, rotations, phases.clone());
         let registry = diagnostics::new_registry();
         metrics.register(&mut registry.lock());
         tasks.register_metrics(&mut registry.lock());
@@ -267,6 +269,30 @@ fn supervise(supervisor: Supervisor, tasks: &Tasks, late: Tasks, retired: Cancel
     tasks.spawn("retirement", OnExit::Ignore, |cancel| async move {
         if cancel.run_until_cancelled(retired.cancelled()).await.is_some() {
             late.cancel_token().cancel();
+        }
+    });
+}
+
+/// Makes Envoy reopen its log files at each signal, also while it drains. The signal itself is not forwarded, because it would end an Envoy
+/// that has not installed its handler yet. Source: Envoy, `operations/admin`, "/reopen_logs".
+fn reopen_logs(tasks: &Tasks, mut signals: Signal, mut phases: watch::Receiver<Phase>) {
+    tasks.spawn("reopen-logs", OnExit::Ignore, |cancel| async move {
+        let mut envoy = None;
+        loop {
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => return,
+                Ok(()) = phases.changed() => if let Phase::Running(admin) = &*phases.borrow() {
+                    envoy = Some(admin.clone());
+                },
+                Some(()) = signals.recv() => if let Some(admin) = &envoy {
+                    match cancel.run_until_cancelled(admin.reopen_logs()).await {
+                        Some(Ok(())) => info!("Envoy reopens its log files"),
+                        Some(Err(error)) => warn!(%error, "Envoy cannot reopen its log files"),
+                        None => return,
+                    }
+                },
+            }
         }
     });
 }
