@@ -264,12 +264,9 @@ struct Builder<'a> {
 impl Builder<'_> {
     /// Adds the clusters and settings for access logs and traces.
     fn observe(&mut self) {
-        let system_ca = self.system_ca.as_deref();
-        let (clusters, problems) = collectors::for_logs(self.matched, self.mesh, &self.dataplane.resource, system_ca);
-        self.plan.clusters.extend(clusters);
-        problems.into_iter().for_each(|problem| self.plan.warn(problem));
-        if let Some(tracer) = &self.tracer {
-            tracer.connect(system_ca, &mut self.plan);
+        collectors::for_logs(self);
+        if let Some(tracer) = self.tracer.clone() {
+            tracer.connect(self);
             tracer.trace(&mut self.plan);
         }
         policy::metric::build(self);

@@ -300,3 +300,27 @@ fn a_rule_of_a_route_has_its_own_timeout() {
     });
     assert_eq!(Vec::from_iter(seconds), [Some(90), Some(15)]);
 }
+
+#[test]
+fn a_collector_with_a_name_of_the_mesh_is_called_like_a_service() {
+    let plan = |address: &str, port: u16| {
+        let mut zone = redirected(json!({}));
+        let named = [(labels::DISPLAY_NAME.to_owned(), "otel".to_owned())];
+        let endpoint = json!({"endpoint": {"address": address, "port": port}});
+        zone.put(Kind::MeshOpenTelemetryBackend, "otel", named.into(), endpoint);
+        let reference = json!({"kind": "MeshOpenTelemetryBackend", "labels": {labels::DISPLAY_NAME: "otel"}});
+        let conf = json!({"default": {"backends": [{"type": "OpenTelemetry", "openTelemetry": {"backendRef": reference}}]}});
+        zone.put(Kind::MeshAccessLog, "all", Default::default(), json!({"rules": [conf]}));
+        zone.put(Kind::MeshTrace, "all", Default::default(), conf);
+        zone.plan("frontend-1")
+    };
+    let (inside, outside) = (plan("Backend.svc.mesh.local", 8080), plan("otel.example.com", 8080));
+    let missing = plan("backend.svc.mesh.local", 81);
+    for name in ["system_meshtrace_otel_otel", "system_meshaccesslog_otel_otel"] {
+        assert_eq!(inside.clusters[name].members, Members::Eds);
+        assert_eq!(inside.clusters[name].tls, inside.clusters[BACKEND_EAST].tls);
+        assert!(matches!(outside.clusters[name].members, Members::Outside(_)));
+        assert_eq!(missing.clusters[name].members, Members::Nobody);
+    }
+    assert!(missing.warnings[0].contains("no service backend.svc.mesh.local with port 81"));
+}

@@ -1,14 +1,11 @@
-//! Builds the clusters of the collectors for logs and traces. Collectors are outside of the mesh,
-//! so no policy applies to them.
+//! Builds the clusters of the collectors for logs, traces and metrics. A collector with a hostname of the mesh is called like any service,
+//! with the proxy's identity. Other collectors are called directly, and no policy applies to them.
 //!
 //! A proxy gets a cluster for every collector that any of its policies names, because several proxies may share outbound listeners. If a
 //! named collector does not exist, the proxy gets a warning and a cluster without hosts, so that Envoy does not wait for a missing cluster.
 //! Source: Kuma, `pkg/plugins/policies/core/xds/otel.go`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use ursa_model::{
     Resource,
@@ -20,12 +17,14 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::Matched;
-use ursa_zone_world::world::MeshWorld;
+use ursa_zone_world::{changes::Topic, directory::is_virtual, world::MeshWorld};
 
-use crate::plan::{
-    Cluster, TextMatch,
-    cluster::{Authorities, HttpVersion, Members, Server, ServerTls, UpstreamHttp},
+use crate::{
+    Builder, outbound,
+    plan::{
+        Cluster, TextMatch,
+        cluster::{Authorities, HttpVersion, Members, Server, ServerTls, UpstreamHttp},
+    },
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,11 +78,59 @@ impl Collector {
         })
     }
 
-    /// Builds the collector's cluster. `system_ca` is the file with the CAs that the proxy's machine trusts.
+    /// Adds the collector's cluster to the plan, under this name.
+    ///
+    /// # Errors
+    /// The collector cannot be called. Nothing was added.
+    pub(crate) fn connect(&self, builder: &mut Builder<'_>, name: &str) -> Result<(), String> {
+        let Some(service) = self.service(builder)? else {
+            let cluster = self.cluster(builder.system_ca.as_deref())?;
+            builder.plan.clusters.insert(name.to_owned(), cluster);
+            return Ok(());
+        };
+        outbound::build_system_cluster(builder, &service, name);
+        // At a TCP port the collector's sidecar only forwards bytes, so the collector gets the protocol that this proxy sends.
+        let http = builder.plan.clusters.get_mut(name).and_then(|cluster| cluster.http.as_mut());
+        if let Some(http) = http.filter(|_| !service.port.is_http_like()) {
+            (http.version, http.pings) = (self.version, None);
+        }
+        Ok(())
+    }
+
+    /// Returns the port of the mesh's service that the collector's address names, or `None` if the collector is called directly.
+    fn service<'a>(&self, builder: &mut Builder<'a>) -> Result<Option<ursa_policy::Backend<'a>>, String> {
+        let (mesh, host) = (builder.mesh, self.host.trim_end_matches('.').to_ascii_lowercase());
+        let virtual_ip = host.parse().ok().filter(|ip| is_virtual(*ip));
+        // A name from a user's HostnameGenerator may also exist outside of the mesh.
+        let is_only_in_mesh = virtual_ip.is_some() || host.ends_with(".mesh.local");
+        if !is_only_in_mesh {
+            builder.reads.add(&Topic::CustomNames);
+        }
+        if let Some(address) = virtual_ip.or_else(|| mesh.directory.resolve(&host)).filter(|_| !self.is_tls) {
+            builder.reads.add(&Topic::Address(address));
+            for destination in mesh.directory.all_at(address).filter_map(|kri| mesh.destinations.get(kri)) {
+                builder.reads.destination(destination.resource());
+                let port = destination.ports().iter().find(|port| u16::try_from(port.port) == Ok(self.port));
+                if let Some(port) = port.filter(|_| is_only_in_mesh || destination.outside().is_none()) {
+                    return Ok(Some(ursa_policy::Backend { destination, port }));
+                }
+            }
+        }
+        match (is_only_in_mesh, self.is_tls) {
+            (false, _) => Ok(None),
+            (true, true) => Err(format!("the collector {host} is in the mesh, so it needs a port without HTTPS")),
+            (true, false) => {
+                builder.reads.looked_for(None);
+                Err(format!("the mesh has no service {host} with port {}", self.port))
+            }
+        }
+    }
+
+    /// Builds the cluster of a collector outside of the mesh. `system_ca` is the file with the CAs that the proxy's machine trusts.
     ///
     /// # Errors
     /// The server's certificate cannot be verified.
-    pub(crate) fn cluster(&self, system_ca: Option<&str>) -> Result<Cluster, String> {
+    fn cluster(&self, system_ca: Option<&str>) -> Result<Cluster, String> {
         let server = Server {
             priority: 0,
             address: self.host.clone(),
@@ -116,9 +163,13 @@ impl Collector {
     }
 }
 
-/// Returns a cluster without hosts, for a collector that cannot be used.
-pub(crate) fn nobody() -> Cluster {
-    Cluster::new(Members::Nobody, CONNECT_TIMEOUT)
+/// Adds a warning and a cluster without hosts, for a collector that cannot be used.
+pub(crate) fn add_unusable(builder: &mut Builder<'_>, name: &str, why: &str) {
+    builder.plan.warn(format!("{name} has no endpoints: {why}"));
+    builder
+        .plan
+        .clusters
+        .insert(name.to_owned(), Cluster::new(Members::Nobody, CONNECT_TIMEOUT));
 }
 
 /// Reduces a text to the characters that a cluster name may contain.
@@ -147,12 +198,8 @@ pub(crate) fn of_logs(reference: &BackendRef) -> String {
 }
 
 /// Builds the clusters for all access logs that a proxy may write, and reports their problems.
-pub(crate) fn for_logs(
-    matched: &Matched,
-    mesh: &MeshWorld,
-    proxy: &Resource,
-    system_ca: Option<&str>,
-) -> (BTreeMap<String, Cluster>, Vec<String>) {
+pub(crate) fn for_logs(builder: &mut Builder<'_>) {
+    let matched = builder.matched;
     let kind = ursa_model::Kind::MeshAccessLog;
     let inbound = matched
         .inbound
@@ -163,28 +210,26 @@ pub(crate) fn for_logs(
     let outbound = matched.outbound.get(&kind).into_iter().flat_map(|rules| rules.iter());
     let outbound = outbound.filter_map(|(_, rule)| rule.conf::<Conf>());
     let backends: Vec<Backend> = inbound.chain(outbound).flat_map(|conf| conf.backends.unwrap_or_default()).collect();
-    let (mut clusters, mut problems) = (BTreeMap::new(), Vec::new());
     if backends.iter().any(|backend| backend.kind == BackendType::Tcp) {
-        problems.push("a MeshAccessLog has backends of type Tcp, which write nothing here".into());
+        builder
+            .plan
+            .warn("a MeshAccessLog has backends of type Tcp, which write nothing here".into());
     }
     for reference in backends.into_iter().filter_map(|backend| backend.open_telemetry?.backend_ref) {
         let name = of_logs(&reference);
-        if clusters.contains_key(&name) {
+        if builder.plan.clusters.contains_key(&name) {
             continue;
         }
-        let made = match Collector::of(&reference, mesh, proxy) {
+        let made = match Collector::of(&reference, builder.mesh, &builder.dataplane.resource) {
             Err(why) => Err(why),
             Ok(Collector {
                 version: HttpVersion::Http1,
                 ..
             }) => Err("access logs need one with protocol grpc".to_owned()),
-            Ok(collector) => collector.cluster(system_ca),
+            Ok(collector) => collector.connect(builder, &name),
         };
-        let cluster = made.unwrap_or_else(|why| {
-            problems.push(format!("{name} has no endpoints: {why}"));
-            nobody()
-        });
-        clusters.insert(name, cluster);
+        if let Err(why) = made {
+            add_unusable(builder, &name, &why);
+        }
     }
-    (clusters, problems)
 }

@@ -141,9 +141,8 @@ fn sent(builder: &mut Builder<'_>, files: &Files, backend: &OpenTelemetry) -> Ba
     let short = collectors::name(&reference);
     let name = format!("{COLLECTOR}{short}");
     let collector = Collector::of(&reference, builder.mesh, &builder.dataplane.resource);
-    let made = collector.and_then(|collector| Ok((collector.cluster(builder.system_ca.as_deref())?, collector)));
-    let (cluster, collector) = made.map_err(|why| format!("{name} is left out: {why}"))?;
-    builder.plan.clusters.insert(name.clone(), cluster);
+    let connected = collector.and_then(|collector| collector.connect(builder, &name).map(|()| collector));
+    let collector = connected.map_err(|why| format!("{name} is left out: {why}"))?;
     let pipe = socket(&files.workdir, &format!("kuma-otel-{short}"));
     let interval = backend.refresh_interval.map_or(INTERVAL, |interval| interval.0);
     // Round up to whole seconds, which every sidecar can parse.

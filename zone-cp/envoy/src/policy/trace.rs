@@ -120,12 +120,10 @@ impl Tracer {
     }
 
     /// Adds the collector's cluster. It is in the proxy's own plan, even if the listeners are shared with other proxies.
-    pub(crate) fn connect(&self, system_ca: Option<&str>, plan: &mut Plan) {
-        let cluster = self.collector.cluster(system_ca).unwrap_or_else(|why| {
-            plan.warn(format!("{} has no endpoints: {why}", self.cluster));
-            collectors::nobody()
-        });
-        plan.clusters.insert(self.cluster.clone(), cluster);
+    pub(crate) fn connect(&self, builder: &mut crate::Builder<'_>) {
+        if let Err(why) = self.collector.connect(builder, &self.cluster) {
+            collectors::add_unusable(builder, &self.cluster, &why);
+        }
     }
 
     /// Enables tracing on all HTTP listeners of the plan.

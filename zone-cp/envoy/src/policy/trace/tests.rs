@@ -85,9 +85,7 @@ fn spans_have_the_policys_tags_and_those_of_the_proxy() {
         (&provider["host"], &provider["path"]),
         (&json!("z.test:9411"), &json!("/api/v2/spans"))
     );
-    let mut plan = Plan::default();
-    tracer.connect(None, &mut plan);
-    assert!(plan.clusters.contains_key(provider["cluster"].as_str().unwrap()));
+    assert_eq!(provider["cluster"], tracer.cluster.as_str());
 }
 
 #[test]
