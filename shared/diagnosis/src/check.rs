@@ -135,6 +135,8 @@ pub fn of(evidence: &Evidence) -> Report {
         ("lost-proxies", lost(evidence)),
         ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),
         ("handshakes", crate::proxy_faults::findings(evidence)),
+        ("addresses", crate::proxy_faults::addresses(evidence)),
+        ("collectors", crate::proxy_faults::collectors(evidence)),
         ("reachable-backends", reachable::findings(evidence)),
         ("objects", crate::objects::findings(evidence)),
         ("identities", identities::findings(evidence)),

@@ -179,7 +179,7 @@ pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now
     let fault = proxy_faults::apply(dataplane, &mut spec);
     let mut health = of_connection(&spec, insight.as_ref(), now);
     if let Some(fault) = fault.filter(|_| health.since.is_none()) {
-        health.reason += &format!("; {}", proxy_faults::describe(fault).0);
+        health.reason += &format!("; {}", proxy_faults::describe(dataplane, fault).0);
     }
     let is_recent = now.0 < dataplane.modified.0.saturating_add(PHASE_GRACE);
     let is_connected = insight.is_some_and(|insight| insight.is_online());

@@ -3,14 +3,18 @@
 use ursa_model::{
     Kind, Resource,
     kind::dataplane::{Dataplane, InboundState},
-    proxy_faults::{PortFault, failing_handshakes},
+    proxy_faults::{ADDRESS_LOST, COLLECTOR_FAILING, PortFault, failing_handshakes},
 };
 
 use crate::{Evidence, Finding, Verdict, listed};
 
-/// Returns the cause of a fault and the advice for it.
-pub(crate) fn describe(fault: PortFault) -> (&'static str, &'static str) {
+/// The advice for a machine that has lost the address of its Dataplane.
+const CORRECT_ADDRESS: &str = "Correct `networking.address` in the sidecar's Dataplane file, and restart the sidecar. \"{{ own.address }}\" finds the address at each start";
+
+/// Returns the cause of a fault of `dataplane` and the advice for it.
+pub(crate) fn describe(dataplane: &Resource, fault: PortFault) -> (&'static str, &'static str) {
     match fault {
+        _ if dataplane.label(ADDRESS_LOST.0).is_some() => ("the machine does not have the address of its Dataplane", CORRECT_ADDRESS),
         PortFault::NotListening => ("the application does not listen", "Start the application"),
         PortFault::LoopbackOnly => (
             "the application listens only on a loopback address",
@@ -51,4 +55,34 @@ pub(crate) fn handshakes<'a>(proxies: impl Iterator<Item = &'a Resource>) -> Opt
 /// Checks all proxies for failing handshakes.
 pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
     Vec::from_iter(handshakes(evidence.list(Kind::Dataplane).iter().map(AsRef::as_ref)))
+}
+
+/// Checks that the machines have the addresses of their Dataplanes.
+pub(crate) fn addresses(evidence: &Evidence) -> Vec<Finding> {
+    let name = |proxy: &Resource| {
+        let spec: Dataplane = proxy.spec().unwrap_or_default();
+        format!("{} ({})", proxy.display_name(), spec.networking.address)
+    };
+    let message = "Calls cannot arrive, because the machine does not have the address of the Dataplane";
+    labelled(evidence, ADDRESS_LOST.0, name, message, CORRECT_ADDRESS)
+}
+
+/// Checks that the proxies reach their collectors.
+pub(crate) fn collectors(evidence: &Evidence) -> Vec<Finding> {
+    let message = "In the last three minutes, these proxies kept failing to send spans, access logs or metrics to a collector";
+    let advice = "Check the collector's address, port and protocol. For a collector in the mesh, run `ursactl why PROXY COLLECTOR`";
+    labelled(
+        evidence,
+        COLLECTOR_FAILING.0,
+        |proxy| proxy.display_name().to_owned(),
+        message,
+        advice,
+    )
+}
+
+/// Returns a warning that lists the proxies with this label, if there are any.
+fn labelled(evidence: &Evidence, label: &str, name: fn(&Resource) -> String, message: &str, advice: &str) -> Vec<Finding> {
+    let proxies = evidence.list(Kind::Dataplane);
+    let names = Vec::from_iter(proxies.iter().filter(|proxy| proxy.label(label).is_some()).map(|proxy| name(proxy)));
+    Vec::from_iter((!names.is_empty()).then(|| Finding::new(Verdict::Warning, format!("{message}: {}", listed(&names)), advice)))
 }

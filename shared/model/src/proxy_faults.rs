@@ -5,6 +5,8 @@
 //! | `faults.ursa.io/proxy` | `disconnected` | the zone control plane |
 //! | `faults.ursa.io/port-8080` | a [`PortFault`] | the sidecar |
 //! | `faults.ursa.io/handshakes-8080` | `failing` | the sidecar |
+//! | `faults.ursa.io/address` | `lost` | the sidecar |
+//! | `faults.ursa.io/collector` | `failing` | the sidecar |
 //!
 //! They are labels and not fields of the spec, so the user's own readiness fields stay as written, and earlier versions accept them.
 
@@ -17,6 +19,10 @@ const PORT: &str = "faults.ursa.io/port-";
 const HANDSHAKES: &str = "faults.ursa.io/handshakes-";
 /// The label of a proxy that has lost its connection to the zone control plane, and its value.
 pub const DISCONNECTED: (&str, &str) = ("faults.ursa.io/proxy", "disconnected");
+/// The label of a proxy whose machine does not have the Dataplane's address, and its value.
+pub const ADDRESS_LOST: (&str, &str) = ("faults.ursa.io/address", "lost");
+/// The label of a proxy that keeps failing to send spans, access logs or metrics to a collector, and its value.
+pub const COLLECTOR_FAILING: (&str, &str) = ("faults.ursa.io/collector", "failing");
 
 /// Why the application behind an inbound takes no connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]

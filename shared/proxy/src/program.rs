@@ -218,8 +218,10 @@ pub fn run(
         start_reports(&beside, &of_envoy, &mut spec, &client, &token);
         // In a Pod, the kubelet's probes decide about readiness.
         if config.account_token_file.is_none() {
-            let (sender, phases) = ([&*spec.mesh, &spec.name, &spec.instance], beside.phases.clone());
-            let faults = control_plane::Faults::new(client.clone(), sender, token.clone(), spec.transparent_proxy.is_some());
+            let (faults, phases) = (
+                control_plane::Faults::new(client.clone(), &spec, token.clone()),
+                beside.phases.clone(),
+            );
             late.spawn("faults", OnExit::Ignore, |cancel| faults.run(phases, cancel));
         }
         if let Some(start) = companion {

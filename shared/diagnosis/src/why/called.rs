@@ -267,7 +267,7 @@ fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) 
     for proxy in proxies {
         let (name, inbound) = (proxy.resource.display_name(), inbound(proxy));
         let fault = inbound.as_ref().and_then(|inbound| PortFault::of(&proxy.resource, inbound.port));
-        first_fault = first_fault.or(fault);
+        first_fault = first_fault.or(fault.map(|fault| proxy_faults::describe(&proxy.resource, fault)));
         let is_withheld = target
             .member
             .is_some_and(|(service, _)| withholds(&service.resource, &proxy.resource));
@@ -286,7 +286,7 @@ fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) 
         "the application does not take calls",
         "Start the application, or see why its health check fails",
     );
-    let (cause, advice) = first_fault.map_or(unready, proxy_faults::describe);
+    let (cause, advice) = first_fault.unwrap_or(unready);
     let finding = match (served.as_slice(), closed.as_slice(), without.as_slice()) {
         ([], [], _) => Finding::failed(
             Step::Port,

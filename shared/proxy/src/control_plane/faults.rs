@@ -1,5 +1,6 @@
 //! Watches the applications behind a sidecar's inbounds, and reports their faults to the zone control plane: `POST /faults`, an extension of
 //! Ursa. The zone then sends calls to other instances. The server side is `dp/faults.rs` in the zone control plane.
+//! The report also names a lost address of the machine, failing TLS handshakes, and failing exports to collectors.
 //!
 //! The addresses of the applications come from Envoy's inbound clusters. Source of the format: Envoy,
 //! `source/server/admin/clusters_handler.cc`.
@@ -14,16 +15,19 @@ use http::StatusCode;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{CancellationToken, heartbeat};
 
+use self::address::OwnAddress;
 use self::application::{Application, Fault};
 use super::client::Client;
 use crate::admin::{self, Admin};
 use crate::readiness::Phase;
+use crate::supervisor::ProxySpec;
 use crate::token::Token;
 
+mod address;
 mod application;
 mod sockets;
 
@@ -32,13 +36,19 @@ const PATH: &str = "/faults";
 const INBOUND: &str = "self_inbound_dp_";
 /// The query for each listener's failed TLS handshakes. Envoy counts a missing or untrusted certificate elsewhere.
 const HANDSHAKES: &str = "/stats?usedonly&type=Counters&filter=%5Elistener%5C..%2A%5C.ssl%5C.connection_error%24";
+/// The query for the failed requests to the collectors of traces, access logs and metrics. Source: Envoy,
+/// `configuration/upstream/cluster_manager/cluster_stats`.
+const EXPORTS: &str = "/stats?usedonly&type=Counters&filter=%5Ecluster%5C.system_mesh(trace%7Caccesslog%7Cmetric_otel)_.%2A\
+    %5C.upstream_(rq_4xx%7Crq_5xx%7Ccx_none_healthy%7Ccx_connect_fail)%24%7C%5Eaccess_logs%5C..%2A%5C.logs_dropped%24";
+/// Name prefixes of the collectors' clusters. A failed gRPC call has the status 200, and only `rq_error` of the host counts it.
+const COLLECTORS: [&str; 3] = ["system_meshtrace_", "system_meshaccesslog_", "system_meshmetric_otel_"];
 /// Interval between checks, and timeout of a connection to an application.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Envoy's clusters and counters are read at every tenth check, unless an application needs them more often.
 const CHECKS_PER_READING: u64 = 10;
-/// Handshakes count as failing if some failed before this many of the last [`READINGS`] readings. A single stray caller is no fault.
+/// Handshakes or exports count as failing if some failed before this many of the last [`READINGS`] readings. A single stray caller is no fault.
 const FAILING_READINGS: usize = 3;
-/// Number of readings of failed handshakes that are kept: three minutes.
+/// Number of readings of failures that are kept: three minutes.
 const READINGS: usize = 18;
 /// Timeout of a report, and pause after a report that failed.
 const DEADLINE: Duration = Duration::from_secs(3);
@@ -47,8 +57,16 @@ const REPEAT_FAULTS: Duration = Duration::from_secs(15);
 /// Interval at which a report without faults is repeated, in case that the zone was restored from a backup.
 const REPEAT_HEALTHY: Duration = Duration::from_secs(300);
 
-/// The faults by the section name of the inbound, and the ports with failing handshakes.
-type Report = (BTreeMap<String, Fault>, Vec<u16>);
+/// The faults of a sidecar at one moment.
+#[derive(Default, PartialEq)]
+struct Report {
+    /// The faults of the applications, by the section name of the inbound.
+    inbounds: BTreeMap<String, Fault>,
+    /// The ports with failing handshakes.
+    handshakes: Vec<u16>,
+    address_lost: bool,
+    collector_failing: bool,
+}
 
 /// Watches and reports the faults of one sidecar.
 pub(crate) struct Faults {
@@ -61,16 +79,21 @@ pub(crate) struct Faults {
     applications: BTreeMap<String, Application>,
     /// The last readings of the failed handshakes, by port. The newest is first.
     handshakes: VecDeque<BTreeMap<u16, u64>>,
+    /// The last readings of the failed exports, by the name of Envoy's counter. The newest is first.
+    exports: VecDeque<BTreeMap<String, u64>>,
+    address: Option<OwnAddress>,
 }
 
 impl Faults {
-    /// Creates the watcher for the proxy `name`. `instance` identifies this process. `is_redirected` says that it is a transparent proxy.
-    pub(crate) fn new(client: Client, [mesh, name, instance]: [&str; 3], token: Token, is_redirected: bool) -> Self {
+    /// Creates the watcher for a proxy.
+    pub(crate) fn new(client: Client, spec: &ProxySpec, token: Token) -> Self {
         Self {
             client,
             token,
-            sender: json!({"mesh": mesh, "name": name, "instance": instance}),
-            is_redirected,
+            sender: json!({"mesh": spec.mesh, "name": spec.name, "instance": spec.instance}),
+            is_redirected: spec.transparent_proxy.is_some(),
+            address: spec.dataplane.as_deref().and_then(OwnAddress::of),
+            exports: [BTreeMap::new()].into(),
             applications: BTreeMap::new(),
             handshakes: [BTreeMap::new()].into(),
         }
@@ -91,7 +114,9 @@ impl Faults {
                     }
                     let report = self.check().await;
                     let is_new = confirmed.as_ref() != Some(&report);
-                    if (is_new && retry.has_passed()) || (repeat.has_passed() && !self.applications.is_empty()) {
+                    if (is_new && retry.has_passed())
+                        || (repeat.has_passed() && (!self.applications.is_empty() || report.collector_failing))
+                    {
                         repeat.renew(if report == Report::default() {
                             REPEAT_HEALTHY
                         } else {
@@ -132,12 +157,47 @@ impl Faults {
             self.handshakes.truncate(READINGS);
             self.handshakes.push_front(reading);
         }
+        if is_due {
+            let (mut reading, before) = (BTreeMap::new(), failing(&self.exports));
+            admin.lines(EXPORTS, |line| reading.extend(counter(line))).await?;
+            admin
+                .lines("/clusters?filter=%5Esystem_mesh", |line| reading.extend(failed_exports(line)))
+                .await?;
+            self.exports.truncate(READINGS);
+            self.exports.push_front(reading);
+            if let Some(counter) = failing(&self.exports).first().filter(|_| before.is_empty()) {
+                warn!(counter, "spans, access logs or metrics do not reach their collector");
+            }
+        }
         Ok(())
     }
 
     async fn check(&mut self) -> Report {
+        let address_lost = self.address.as_mut().is_some_and(OwnAddress::check);
+        let inbounds = match address_lost {
+            // Zones of every version send calls elsewhere for this fault.
+            true => self
+                .applications
+                .keys()
+                .map(|inbound| (inbound.clone(), Fault::NotListening))
+                .collect(),
+            false => self.check_applications().await,
+        };
+        Report {
+            inbounds,
+            handshakes: if self.applications.is_empty() {
+                Vec::new()
+            } else {
+                failing(&self.handshakes)
+            },
+            address_lost,
+            collector_failing: !failing(&self.exports).is_empty(),
+        }
+    }
+
+    async fn check_applications(&mut self) -> BTreeMap<String, Fault> {
         if self.applications.is_empty() {
-            return Report::default();
+            return BTreeMap::new();
         }
         // Without the list, Envoy's failed connections still reveal a stopped application.
         let listeners = sockets::listeners().inspect_err(|error| debug!(%error, "the listening sockets cannot be read"));
@@ -154,14 +214,15 @@ impl Faults {
             }
             Some((inbound.clone(), application.fault?))
         });
-        let faults = join_all(checks).await.into_iter().flatten().collect();
-        (faults, failing_ports(&self.handshakes))
+        join_all(checks).await.into_iter().flatten().collect()
     }
 
     /// Sends a report, and returns whether it needs no retry. Kuma and earlier versions lack the route, and answer 404.
-    async fn send(&self, (inbounds, handshakes): &Report) -> bool {
+    async fn send(&self, report: &Report) -> bool {
         let mut body = self.sender.clone();
-        (body["inbounds"], body["handshakes"], body["dataplaneToken"]) = (json!(inbounds), json!(handshakes), json!(self.token.get()));
+        (body["inbounds"], body["handshakes"]) = (json!(report.inbounds), json!(report.handshakes));
+        (body["addressLost"], body["collectorFailing"]) = (json!(report.address_lost), json!(report.collector_failing));
+        body["dataplaneToken"] = json!(self.token.get());
         let body = Bytes::from(body.to_string());
         for control_plane in self.client.control_planes_of_envoy() {
             let answer = within(DEADLINE, self.client.exchange(control_plane, PATH, body.clone())).await;
@@ -199,18 +260,34 @@ fn failed_handshakes(line: &str) -> Option<(u16, u64)> {
     Some((listener.rsplit_once('_')?.1.parse().ok()?, count.parse().ok()?))
 }
 
-/// Returns the ports whose count of failed handshakes has grown between enough readings. `readings` has the newest first.
-fn failing_ports(readings: &VecDeque<BTreeMap<u16, u64>>) -> Vec<u16> {
-    let is_failing = |port: &u16| {
+/// Parses the line `CLUSTER::ADDRESS::rq_error::COUNT` of a collector.
+fn failed_exports(line: &str) -> Option<(String, u64)> {
+    let (host, count) = line.split_once("::rq_error::")?;
+    let count = count.parse().ok().filter(|count| *count > 0)?;
+    COLLECTORS
+        .iter()
+        .any(|prefix| host.starts_with(prefix))
+        .then(|| (host.to_owned(), count))
+}
+
+/// Parses the line `NAME: COUNT`.
+fn counter(line: &str) -> Option<(String, u64)> {
+    let (name, count) = line.split_once(": ")?;
+    Some((name.to_owned(), count.parse().ok()?))
+}
+
+/// Returns the keys whose count of failures has grown between enough readings. `readings` has the newest first.
+fn failing<K: Clone + Ord>(readings: &VecDeque<BTreeMap<K, u64>>) -> Vec<K> {
+    let is_failing = |key: &&K| {
         let pairs = readings.iter().zip(readings.iter().skip(1));
-        pairs.filter(|(now, before)| now.get(port) > before.get(port)).count() >= FAILING_READINGS
+        pairs.filter(|(now, before)| now.get(key) > before.get(key)).count() >= FAILING_READINGS
     };
     readings
         .front()
         .into_iter()
         .flat_map(BTreeMap::keys)
-        .copied()
         .filter(is_failing)
+        .cloned()
         .collect()
 }
 
@@ -224,6 +301,9 @@ mod tests {
             failed_connections("self_inbound_dp_sql::[::1]:5432::cx_connect_fail::7"),
             Some(("sql".to_owned(), "[::1]:5432".parse().unwrap(), 7))
         );
+        let host = "system_meshtrace_otel_a::[::1]:4317";
+        assert_eq!(failed_exports(&format!("{host}::rq_error::3")), Some((host.to_owned(), 3)));
+        assert_eq!(failed_exports("kri_msvc_a::192.0.2.1:80::rq_error::3"), None);
         assert_eq!(failed_connections("kri_msvc_a::192.0.2.1:80::cx_connect_fail::7"), None);
         assert_eq!(
             failed_handshakes("listener.192.0.2.1_6379.ssl.connection_error: 4"),
@@ -234,6 +314,6 @@ mod tests {
     #[test]
     fn handshakes_fail_only_if_they_keep_failing() {
         let readings = [(90, 3), (90, 2), (0, 1), (0, 0)].map(|(burst, steady)| BTreeMap::from([(80, burst), (81, steady)]));
-        assert_eq!(failing_ports(&readings.into()), [81]);
+        assert_eq!(failing(&readings.into()), [81]);
     }
 }

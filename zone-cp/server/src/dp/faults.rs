@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! POST /faults {"mesh": "default", "name": "db-1", "dataplaneToken": "ey..", "instance": "6f..",
-//!               "inbounds": {"sql": "not-listening"}, "handshakes": [5432]}                          204
+//!               "inbounds": {"sql": "not-listening"}, "handshakes": [5432],
+//!               "addressLost": false, "collectorFailing": false}                                     204
 //! ```
 //! Errors: 401 for a wrong token, 404 in Kubernetes (where the kubelet decides about readiness), and 503 if the sidecar should retry.
 
@@ -24,7 +25,7 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
     kind::dataplane::Dataplane,
     labels::MAX_LABELS,
-    proxy_faults::{self, DISCONNECTED, PortFault},
+    proxy_faults::{self, ADDRESS_LOST, COLLECTOR_FAILING, DISCONNECTED, PortFault},
 };
 use ursa_zone_world::{phase, proxy::ProxyId};
 
@@ -45,6 +46,10 @@ struct Report {
     /// The faults of the application, by the section name of the inbound.
     inbounds: BTreeMap<String, PortFault>,
     handshakes: BTreeSet<u32>,
+    /// Whether the machine lacks the Dataplane's address.
+    address_lost: bool,
+    /// Whether exports to a collector keep failing.
+    collector_failing: bool,
 }
 
 /// Builds the router for `POST /faults`.
@@ -84,7 +89,8 @@ async fn take(State((registrar, connections)): State<(Registrar, Connections)>, 
         if !matches!(registrar.store_atomic(vec![op]).await, Ok(Ok(_))) {
             return (StatusCode::SERVICE_UNAVAILABLE, "the report was not stored").into_response();
         }
-        info!(%proxy, inbounds = ?report.inbounds, handshakes = ?report.handshakes, "the faults that the sidecar reports have changed");
+        info!(%proxy, inbounds = ?report.inbounds, handshakes = ?report.handshakes, report.address_lost, report.collector_failing,
+            "the faults that the sidecar reports have changed");
     }
     StatusCode::NO_CONTENT.into_response()
 }
@@ -99,6 +105,16 @@ fn labels(stored: &Resource, report: &Report) -> Labels {
         .filter_map(|i| Some(report.inbounds.get(&i.section())?.label(i.port)));
     let failing = inbounds.iter().filter(|i| report.handshakes.contains(&i.port));
     let all = faults.chain(failing.map(|i| proxy_faults::handshakes_label(i.port)));
+    let of_proxy = [
+        report.address_lost.then_some(ADDRESS_LOST),
+        report.collector_failing.then_some(COLLECTOR_FAILING),
+    ];
+    let all = all.chain(
+        of_proxy
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| (key.to_owned(), value.to_owned())),
+    );
     // Leave room for the phase label and `DISCONNECTED`.
     let room = MAX_LABELS.saturating_sub(labels.len() + 2);
     labels.extend(all.take(room));
@@ -123,6 +139,8 @@ mod tests {
             labels(&stored, &serde_json::from_value(report).unwrap()),
             kept.iter().cloned().chain(new).collect()
         );
+        let report = serde_json::from_value(json!({"addressLost": true, "collectorFailing": true})).unwrap();
+        assert_eq!(labels(&stored, &report).len(), kept.len() + 2);
         assert_eq!(labels(&stored, &Report::default()), kept.into());
     }
 }

@@ -142,21 +142,29 @@ fn calls_that_all_get_400_point_at_the_protocol() {
 
 #[test]
 fn the_faults_that_a_sidecar_reports_are_named() {
-    let with = |fault: (&str, &str)| {
+    let with = |faults: &[(&str, &str)]| {
         let mesh = Mesh::new();
         let networking = json!({"address": "192.0.2.1", "inbound": [{"port": 8080, "name": "http", "protocol": "http"}]});
         mesh.proxy(
             "backend-east",
-            labels("east", &[("kuma.io/workload", "backend"), fault]),
+            labels("east", &[&[("kuma.io/workload", "backend")], faults].concat()),
             networking,
         );
         let report = crate::check::of(&Evidence::new(mesh.catalog(), None, None, NOW));
         (mesh.why("frontend", "backend"), format!("{:?}", report.checks))
     };
-    let (why, check) = with(("faults.ursa.io/port-8080", "loopback-only"));
+    let (why, check) = with(&[("faults.ursa.io/port-8080", "loopback-only")]);
     ends(&why, Step::Port, "only on a loopback address", "serviceAddress");
     assert!(check.contains("are offline: backend-east"), "{check}");
-    let (why, check) = with(("faults.ursa.io/handshakes-8080", "failing"));
+    let (why, check) = with(&[("faults.ursa.io/port-8080", "not-listening"), ("faults.ursa.io/address", "lost")]);
+    ends(&why, Step::Port, "does not have the address", "networking.address");
+    assert!(check.contains("backend-east (192.0.2.1)"), "{check}");
+    let (_, check) = with(&[("faults.ursa.io/collector", "failing")]);
+    assert!(
+        check.contains("collector: backend-east") && !check.contains("are offline"),
+        "{check}"
+    );
+    let (why, check) = with(&[("faults.ursa.io/handshakes-8080", "failing")]);
     let refused = "without the mesh's TLS at backend-east:8080";
     assert!(why.steps.iter().any(|step| step.message.contains(refused)), "{why:?}");
     assert!(check.contains(refused) && !check.contains("are offline"), "{check}");
