@@ -9,7 +9,8 @@ use ursa_model::{
 use crate::{Evidence, Finding, Verdict, listed};
 
 /// The advice for a machine that has lost the address of its Dataplane.
-const CORRECT_ADDRESS: &str = "Correct `networking.address` in the sidecar's Dataplane file, and restart the sidecar. \"{{ own.address }}\" finds the address at each start";
+const CORRECT_ADDRESS: &str = "Correct `networking.address` in the sidecar's Dataplane file, and restart the sidecar. \
+    \"{{ own.address }}\" finds the address at each start";
 
 /// Returns the cause of a fault of `dataplane` and the advice for it.
 pub(crate) fn describe(dataplane: &Resource, fault: PortFault) -> (&'static str, &'static str) {
