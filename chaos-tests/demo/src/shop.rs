@@ -139,7 +139,7 @@ pub async fn start(demo: &mut Demo) -> anyhow::Result<Shop> {
             // Add the proxy to the topology, so that the demo checks it and stops it at the end.
             let zone = demo.topology.zones.iter_mut().find(|zone| zone.name == one.zone);
             zone.context("the shop needs the zones east and west")?.sidecars.push(one.proxy());
-            bring_up::start_sidecar(demo, &one.proxy()).await?;
+            bring_up::start_proxy_alone(demo, &one.proxy()).await?;
         }
         let names: Vec<String> = group().map(|one| one.proxy().name).collect();
         try_join_all(names.iter().map(|name| demo.fleet.wait_ready(name, START))).await?;

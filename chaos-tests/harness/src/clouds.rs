@@ -1,13 +1,14 @@
 //! Control planes with default settings on hosts of a [`Network`], whose links can have the delay, loss and rate of links between clouds.
 //!
 //! Each node of the global control plane has its own host, and so does each of the zones `east`, `west` and `hub`. [`proxies`] adds Envoys
-//! and applications to the zones.
+//! and applications to the zones. [`MeshBuilder::start`] and [`MeshBuilder::hosts`] create a [`Clouds`].
 pub mod balancer;
 pub mod proxies;
+mod start;
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::Context as _;
@@ -18,28 +19,20 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use ursa_test_kit::at_rest::{Ending, admin_socket};
 use ursa_test_kit::links::{Host, Link, Network};
-use ursa_test_kit::patience;
 
-use crate::client::{Answer, Api, Target, Trust};
+pub use crate::builder::Paths;
+use crate::builder::{Issuer, MeshBuilder, Options, Part, RaftGroup, port};
+use crate::client::{Answer, Api};
 use crate::mesh::programs::path_of;
-use crate::mesh::topology::port;
-use crate::processes::{POLL, Poll, wait_through};
+use crate::processes::Spec;
+pub use crate::processes::wait::until;
 
-/// The seed that decides which packets a link loses.
-const SEED: u64 = 1;
+/// The zones that have a host.
+const ZONES: [&str; 3] = ["east", "west", "hub"];
+/// The CA of the global control plane, in the data folder.
+const GLOBAL_CA: &str = "ca/ca.crt";
 /// Number of lines that a failed test prints from the log of each program.
 const LOG_LINES: usize = 25;
-
-/// The paths of the binaries that a test starts, and of the folder for their data.
-#[derive(Clone, Debug)]
-pub struct Paths {
-    /// Folder of the built programs.
-    pub bin: PathBuf,
-    /// The Envoy binary.
-    pub envoy: PathBuf,
-    /// An empty folder for data, tokens and logs.
-    pub data: PathBuf,
-}
 
 /// An API client that sends its requests from one host of the simulated network.
 #[derive(Clone, Debug)]
@@ -77,25 +70,24 @@ impl HostApi {
     }
 }
 
+impl Issuer for HostApi {
+    async fn issue(&self, kind: &str, claims: &Value) -> anyhow::Result<String> {
+        let (api, kind, claims) = (self.api.clone(), kind.to_owned(), claims.clone());
+        self.host.run(async move { api.issue(&kind, &claims).await }).await
+    }
+}
+
 impl crate::at_rest::Client for HostApi {
     async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
         self.get(path).await
     }
 }
 
-/// Repeats `check` until it succeeds, and returns its value.
-///
-/// # Errors
-/// If `check` has not succeeded by [`patience::deadline`]. The error includes the last failure.
-pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let waited = wait_through(what, patience::deadline(), POLL, async || check().await.map(Poll::Ready));
-    Ok(Box::pin(waited).await?.0)
-}
-
 /// A global control plane, its zones, and the network between them. Dropping it kills all programs. If proxies run, it
 /// first asserts that the mesh is [at rest](ursa_test_kit::at_rest), as far as its control planes run.
 pub struct Clouds {
     programs: BTreeMap<String, Child>,
+    options: Options,
     pub network: Network,
     /// The hosts of the global control plane's nodes. The first host has node 1.
     pub nodes: Vec<Host>,
@@ -114,24 +106,9 @@ pub struct Clouds {
 }
 
 impl Clouds {
-    /// Creates the hosts for a global control plane with `nodes` nodes, and for the zones. No program runs yet. Do not call it on
-    /// the main thread.
-    #[must_use]
-    pub fn new(paths: Paths, nodes: usize) -> Self {
-        let mut network = Network::new(SEED);
-        Self {
-            programs: BTreeMap::new(),
-            nodes: (0..nodes).map(|_| network.add_host()).collect(),
-            east: network.add_host(),
-            west: network.add_host(),
-            hub: network.add_host(),
-            network,
-            paths,
-            ending: Ending::default(),
-            proxy_environment: Vec::new(),
-            sidecar_labels: Vec::new(),
-            sidecar_flags: Vec::new(),
-        }
+    /// Makes a part that ran an [older version](MeshBuilder::older) use the built programs from its next start on.
+    pub fn use_built_programs(&mut self, part: &Part) {
+        self.options.older.remove(part);
     }
 
     /// Applies the settings `link` to all links between the nodes of the global control plane.
@@ -151,32 +128,16 @@ impl Clouds {
     /// # Errors
     /// If a node does not start, or no write is accepted.
     pub async fn start_global(&mut self, sync_port: u16) -> anyhow::Result<()> {
-        self.operate(&["pki", "init", "--out", "ca", "--cluster", "clouds"]).await?;
-        let member = |(id, host): (usize, &Host)| json!({"id": id, "address": host.socket(port::CLUSTER)});
-        let members: Vec<Value> = (1..).zip(&self.nodes).map(member).collect();
+        let builder = self.builder();
+        let group = RaftGroup {
+            pki: self.paths.data.clone(),
+            members: (1..).zip(self.nodes.iter().map(Host::address)).collect(),
+        };
+        builder.certificates("clouds", &group).await?;
         for (id, host) in (1..).zip(self.nodes.clone()) {
-            let (pki, address) = (format!("pki-{id}"), host.address().to_string());
-            self.operate(&[
-                "pki",
-                "node",
-                "--ca",
-                "ca",
-                "--id",
-                &id.to_string(),
-                "--address",
-                &address,
-                "--out",
-                &pki,
-            ])
-            .await?;
-            let config = json!({
-                "data_dir": self.paths.data.join(node_name(id)),
-                "node": {"id": id},
-                "kds": {"address": host.socket(sync_port)},
-                "cluster": {"members": members, "cert_file": format!("{pki}/node.crt"), "key_file": format!("{pki}/node.key"), "ca_file": "ca/ca.crt"},
-            });
-            self.write(&format!("{}.yaml", node_name(id)), &config.to_string())?;
-            self.start_node(id).await?;
+            let node = builder.control_plane(None, &node_name(id), host.address()).on_own_host();
+            let node = node.settings(json!({"kds": {"address": host.socket(sync_port)}}));
+            self.start(host, node.member(id as u64, &group).spec()?).await?;
         }
         let mesh = json!({"type": "Mesh", "name": crate::MESH});
         until("the global accepts a write", async || {
@@ -189,14 +150,14 @@ impl Clouds {
         Ok(())
     }
 
-    /// Starts or restarts a node of the global control plane.
+    /// Restarts a node of the global control plane.
     ///
     /// # Errors
     /// If the program cannot be started.
     pub async fn start_node(&mut self, id: usize) -> anyhow::Result<()> {
-        let mut command = self.command("global-cp");
-        command.args(["run", "--config", &format!("{}.yaml", node_name(id))]);
-        self.start(&node_name(id), self.nodes[id - 1].clone(), command).await
+        let host = self.nodes[id - 1].clone();
+        let spec = self.builder().control_plane(None, &node_name(id), host.address()).spec_of_restart();
+        self.start(host, spec).await
     }
 
     /// Starts a zone's control plane with these environment variables, and waits until it has the mesh.
@@ -204,23 +165,17 @@ impl Clouds {
     /// # Errors
     /// If the control plane does not start, or does not get the mesh.
     pub async fn start_zone(&mut self, zone: &str, sync_port: u16, environment: &[(&str, &str)]) -> anyhow::Result<()> {
-        let ask = json!({"zone": zone, "scope": ["cp"], "validFor": "24h"});
-        let token = self.node(1)?.call(Method::POST, "/tokens/zone", Some(ask)).await?;
-        let addresses: Vec<String> = self
-            .nodes
-            .iter()
-            .map(|node| format!("grpcs://{}", node.socket(sync_port)))
-            .collect();
-        let config = json!({
-            "zone": zone,
-            "data_dir": self.paths.data.join(zone),
-            "tls": {"extra_sans": [self.host(zone).address()]},
-            "global": {"addresses": addresses, "ca_file": "ca/ca.crt", "token_file": self.write(&format!("{zone}.token"), &token.text())?},
-        });
-        let mut command = self.command("zone-cp");
-        let file = self.write(&format!("{zone}.yaml"), &config.to_string())?;
-        command.args(["run", "--config"]).arg(file).envs(environment.iter().copied());
-        self.start(zone, self.host(zone).clone(), command).await?;
+        let (builder, host) = (self.builder(), self.host(zone).clone());
+        let token = builder.zone_token(&self.node(1)?, zone, zone).await?;
+        let nodes = self.nodes.iter().map(|node| node.socket(sync_port));
+        let spec = builder
+            .control_plane(Some(zone), zone, host.address())
+            .on_own_host()
+            .global(nodes, &builder.path(GLOBAL_CA), &token)
+            .settings(json!({"tls": {"extra_sans": [host.address()]}}))
+            .spec()?;
+        let spec = environment.iter().fold(spec, |spec, (name, value)| spec.env(name, *value));
+        self.start(host, spec).await?;
         until("the zone has the mesh", async || {
             self.zone(zone)?.get("/meshes/default").await.map(drop)
         })
@@ -232,7 +187,7 @@ impl Clouds {
     /// # Errors
     /// If the credentials do not exist yet.
     pub fn node(&self, id: usize) -> anyhow::Result<HostApi> {
-        self.client(&self.nodes[id - 1], "ca/ca.crt", &node_name(id))
+        self.client(&self.nodes[id - 1], &self.paths.data.join(GLOBAL_CA), &node_name(id))
     }
 
     /// Returns a client of a zone's control plane, on the zone's own host.
@@ -240,7 +195,7 @@ impl Clouds {
     /// # Errors
     /// If the credentials do not exist yet.
     pub fn zone(&self, zone: &str) -> anyhow::Result<HostApi> {
-        self.client(self.host(zone), &format!("{zone}/tls/ca.crt"), zone)
+        self.client(self.host(zone), &self.builder().ca_file(zone), zone)
     }
 
     /// Waits until all nodes are in contact with the same leader, and returns its id.
@@ -293,12 +248,14 @@ impl Clouds {
     /// # Errors
     /// If the proxy does not run, or the signal cannot be sent.
     pub fn signal_envoy(&self, name: &str, signal: Signal) -> anyhow::Result<()> {
-        let id = self
-            .programs
-            .get(name)
-            .and_then(Child::id)
-            .with_context(|| format!("{name} does not run"))?;
+        let id = self.pid(name).with_context(|| format!("{name} does not run"))?;
         Ok(children(id)?.into_iter().try_for_each(|id| kill(Pid::from_raw(id), signal))?)
+    }
+
+    /// Returns the process id of a running program.
+    #[must_use]
+    pub fn pid(&self, name: &str) -> Option<u32> {
+        self.programs.get(name).and_then(Child::id)
     }
 
     /// Runs `ursactl` against the first node of the global control plane. Returns whether it succeeded, and its standard output.
@@ -317,7 +274,7 @@ impl Clouds {
     /// If it cannot be started.
     pub async fn ursactl_with_notes(&self, arguments: &[&str]) -> anyhow::Result<(bool, String, String)> {
         let (host, mut command) = (&self.nodes[0], self.command("ursactl"));
-        command.args(["--address", &host.socket(port::API).to_string(), "--ca-file", "ca/ca.crt"]);
+        command.args(["--address", &host.socket(port::API).to_string(), "--ca-file", GLOBAL_CA]);
         command.args(["--token-file", &format!("{}/admin-user-token", node_name(1))]);
         command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
         let output = host.start(command).await?.wait_with_output().await?;
@@ -335,9 +292,7 @@ impl Clouds {
     /// environment.
     #[must_use]
     pub fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.paths.bin.join(program));
-        command.current_dir(&self.paths.data).env_clear().stdin(Stdio::null());
-        command
+        self.builder().command(program)
     }
 
     /// Returns the host of zone `east`, `west` or `hub`.
@@ -350,33 +305,31 @@ impl Clouds {
         }
     }
 
-    fn client(&self, host: &Host, ca_file: &str, folder: &str) -> anyhow::Result<HostApi> {
-        let trust = Trust::from_ca_file(&self.paths.data.join(ca_file))?;
-        let token = self.paths.data.join(folder).join("admin-user-token");
-        let api = Api::new(Target::Tls(host.socket(port::API), trust)).with_token_file(&token)?;
+    fn builder(&self) -> MeshBuilder {
+        MeshBuilder {
+            paths: self.paths.clone(),
+            options: self.options.clone(),
+        }
+    }
+
+    fn client(&self, host: &Host, ca_file: &Path, process: &str) -> anyhow::Result<HostApi> {
+        let api = self.builder().api(process, host.address(), ca_file)?;
         Ok(HostApi { host: host.clone(), api })
     }
 
-    fn write(&self, name: &str, text: &str) -> anyhow::Result<PathBuf> {
-        let path = self.paths.data.join(name);
-        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(path)
-    }
-
-    async fn operate(&self, arguments: &[&str]) -> anyhow::Result<()> {
-        let done = self.command("global-cp").args(arguments).output().await?;
-        anyhow::ensure!(done.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&done.stderr));
-        Ok(())
-    }
-
-    async fn start(&mut self, name: &str, host: Host, mut command: Command) -> anyhow::Result<()> {
+    async fn start(&mut self, host: Host, spec: Spec) -> anyhow::Result<()> {
+        let (name, mut command) = (spec.name, self.builder().command(&spec.program));
+        command.args(spec.args).envs(spec.env);
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.paths.data.join(format!("{name}.log")))?;
         command.stdout(log.try_clone()?).stderr(log);
-        let child = host.start(command).await.with_context(|| format!("cannot start {name}"))?;
-        self.programs.insert(name.to_owned(), child);
+        let child = host
+            .start(command)
+            .await
+            .with_context(|| format!("cannot start {} as {name}", spec.program.display()))?;
+        self.programs.insert(name, child);
         Ok(())
     }
 }
@@ -390,7 +343,7 @@ impl Drop for Clouds {
         }
         let sockets = self.programs.keys().map(|name| admin_socket(&self.paths.data.join(name)));
         let sockets: Vec<PathBuf> = sockets.filter(|socket| socket.exists()).collect();
-        let zones = ["east", "west", "hub"].into_iter().filter(|zone| self.programs.contains_key(*zone));
+        let zones = ZONES.into_iter().filter(|zone| self.programs.contains_key(*zone));
         let zones: anyhow::Result<Vec<HostApi>> = zones.map(|zone| self.zone(zone)).collect();
         let nodes = (1..=self.nodes.len()).filter(|id| self.programs.contains_key(&node_name(*id)));
         let nodes: anyhow::Result<Vec<HostApi>> = nodes.map(|id| self.node(id)).collect();

@@ -5,7 +5,8 @@
 //! checks and histograms. A run leaves no process behind, even if it fails.
 //!
 //! - [`processes`]: starts processes, waits for conditions, checks logs and free addresses, and reads latency measurements
-//! - [`mesh`]: a complete mesh of real processes on loopback addresses
+//! - [`builder`]: describes a test mesh, with distance, a hidden zone or an older version, and prepares its processes
+//! - [`mesh`]: the demo's mesh of real processes on loopback addresses
 //! - [`clouds`]: a mesh on a simulated network with delay, packet loss and limited bandwidth
 //! - [`client`]: HTTP/1.1 over TCP, TLS or a unix socket, without retries
 //! - [`browser`]: drives the GUI with a real Chromium
@@ -25,6 +26,7 @@
 
 pub mod at_rest;
 pub mod browser;
+pub mod builder;
 pub mod client;
 pub mod clouds;
 pub mod echo;

@@ -233,7 +233,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     }
     let global = &federation.global;
     let (fleet, api) = (global.fleet(), (global.ip, port::API).into());
-    let token = fleet.dir().join("data/admin-user-token");
+    let token = fleet.dir().join("global-cp/admin-user-token");
     let address = browser::serve(fleet, "gui", &bin.join("ursactl"), api, &global.ca_file(), &token).await?;
     let (base, _) = address.split_once("#key").context("no key")?;
     let tab = Tab::open(fleet, driver).await?;

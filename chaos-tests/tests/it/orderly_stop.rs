@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use ursa_harness::client::{Api, Mode, Target, Trust};
+use ursa_harness::builder::{MeshBuilder, Paths, port};
+use ursa_harness::client::{Api, Mode, Target};
 use ursa_harness::echo::EchoReply;
 use ursa_harness::processes::{Fleet, POLL, Poll, Spec, wait_through};
 use ursa_harness::traffic::RequestTemplate;
@@ -25,12 +26,6 @@ const START: Duration = Duration::from_secs(120);
 const GRACE: Duration = Duration::from_secs(80);
 const RATE: u32 = 200;
 
-const DP_SERVER: u16 = 5678;
-const DIAGNOSTICS: u16 = 5680;
-const API: u16 = 5682;
-const KDS: u16 = 5685;
-const READINESS: u16 = 9902;
-const INGRESS: u16 = 10001;
 const INBOUND: u16 = 8080;
 const APPLICATION: u16 = 18080;
 const TO_EAST: u16 = 20001;
@@ -71,9 +66,8 @@ const INGRESSES: [Proxy; 2] = [
 
 struct World {
     fleet: Fleet,
-    dir: PathBuf,
+    builder: MeshBuilder,
     bin: PathBuf,
-    envoy: PathBuf,
 }
 
 fn zone_name(zone: u8) -> &'static str {
@@ -89,39 +83,21 @@ impl World {
         (self.ip(zone, host), port).into()
     }
 
-    fn spec(&self, name: &str, program: &str) -> Spec {
-        Spec::new(name, self.bin.join(program)).arg("run")
+    fn api(&self, plane: &str, ip: Ipv4Addr) -> anyhow::Result<Api> {
+        self.builder.api(plane, ip, &self.builder.ca_file(plane))
     }
 
-    fn write(&self, name: &str, content: &str) -> anyhow::Result<PathBuf> {
-        let path = self.dir.join(name);
-        std::fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(path)
-    }
-
-    fn api(&self, plane: &str, at: SocketAddr) -> anyhow::Result<Api> {
-        let home = self.dir.join(plane);
-        let trust = Trust::from_ca_file(&home.join("tls/ca.crt"))?;
-        Ok(Api::new(Target::Tls(at, trust)).with_token_file(&home.join("admin-user-token"))?)
-    }
-
-    async fn plane(&self, program: &str, name: &str, address: Ipv4Addr, more: Value) -> anyhow::Result<Api> {
-        let at = |port: u16| json!({"address": format!("{address}:{port}")});
-        let mut config = json!({"data_dir": self.dir.join(name), "api": at(API), "diagnostics": at(DIAGNOSTICS)});
-        let fields = config.as_object_mut().context("an object")?;
-        fields.extend(more.as_object().cloned().unwrap_or_default());
-        let file = self.write(&format!("{name}.yaml"), &config.to_string())?;
-        let spec = self.spec(name, program).opt("--config", file.display());
-        self.fleet.start(spec.ready_at((address, DIAGNOSTICS).into(), "/ready"))?;
-        self.fleet.wait_ready(name, patience::scaled(START)).await?;
-        self.api(name, (address, API).into())
+    async fn run(&self, spec: Spec) -> anyhow::Result<()> {
+        let name = spec.name.clone();
+        self.fleet.start(spec)?;
+        self.fleet.wait_ready(&name, patience::scaled(START)).await.map(drop)
     }
 
     /// Starts everything and waits until the frontend reaches a backend in each zone.
     async fn start(&self) -> anyhow::Result<()> {
         let global_ip = self.ip(100, 1);
-        let kds = json!({"kds": {"address": format!("{global_ip}:{KDS}")}, "node": {"id": 1}});
-        let global = self.plane("global-cp", "global", global_ip, kds).await?;
+        self.run(self.builder.control_plane(None, "global", global_ip).spec()?).await?;
+        let global = self.api("global", global_ip)?;
         put(
             &global,
             "/meshes/default",
@@ -131,14 +107,11 @@ impl World {
         let mut zones = Vec::new();
         for zone in [EAST, WEST] {
             let name = zone_name(zone);
-            let token = token(&global, "/tokens/zone", json!({"zone": name, "validFor": "1h"})).await?;
-            let token = self.write(&format!("{name}.token"), &token)?;
-            let more = json!({
-                "zone": name,
-                "dp_server": {"address": self.at(zone, 1, DP_SERVER)},
-                "global": {"addresses": [format!("grpcs://{global_ip}:{KDS}")], "ca_file": self.dir.join("global/tls/ca.crt"), "token_file": token},
-            });
-            zones.push(self.plane("zone-cp", name, self.ip(zone, 1), more).await?);
+            let token = self.builder.zone_token(&global, name, name).await?;
+            let node = self.builder.control_plane(Some(name), name, self.ip(zone, 1));
+            let node = node.global([(global_ip, port::KDS).into()], &self.builder.ca_file("global"), &token);
+            self.run(node.spec()?).await?;
+            zones.push(self.api(name, self.ip(zone, 1))?);
         }
         let all = [FRONTEND, WEST_BACKEND].into_iter().chain(EAST_BACKENDS).chain(INGRESSES);
         for proxy in all {
@@ -155,45 +128,9 @@ impl World {
     }
 
     async fn add(&self, api: &Api, proxy: Proxy) -> anyhow::Result<()> {
-        let mut body = json!({"name": proxy.dataplane, "mesh": MESH, "type": "dataplane", "workload": proxy.workload, "validFor": "1h"});
-        let is_ingress = proxy.workload == "zone-ingress";
-        if is_ingress {
-            body["tags"] = json!({"kuma.io/listener-zoneingress": ["enabled"]});
-        }
-        let (token, _) = wait_through(
-            "a token: the zone's key comes from the global",
-            patience::deadline(),
-            POLL,
-            async || {
-                Ok(match token(api, "/tokens/dataplane", body.clone()).await {
-                    Ok(token) => Poll::Ready(token),
-                    Err(error) => Poll::NotYet(format!("{error:#}")),
-                })
-            },
-        )
-        .await?;
-        let token = self.write(&format!("{}.token", proxy.process), &token)?;
-        let ip = self.ip(proxy.zone, proxy.host);
-        let program = if is_ingress { "zone-ingress" } else { "dataplane" };
-        let mut spec = self
-            .spec(proxy.process, program)
-            .opt("--cp-address", format!("https://{}", self.at(proxy.zone, 1, DP_SERVER)))
-            .opt("--ca-cert-file", self.dir.join(zone_name(proxy.zone)).join("tls/ca.crt").display())
-            .opt("--dataplane-token-file", token.display())
-            .opt("--envoy", self.envoy.display())
-            .opt("--concurrency", 1)
-            .opt("--work-dir", self.dir.join(proxy.process).display())
-            .opt("--drain-time", "30s")
-            .opt("--drain-quiet", "500ms")
-            .opt("--readiness-address", ip)
-            .opt("--readiness-port", READINESS)
-            .ready_at((ip, READINESS).into(), "/ready");
-        if is_ingress {
-            spec = spec
-                .opt("--name", proxy.dataplane)
-                .opt("--mesh", MESH)
-                .opt("--address", ip)
-                .opt("--port", INGRESS);
+        let (zone, ip) = (zone_name(proxy.zone), self.ip(proxy.zone, proxy.host));
+        let process = if proxy.workload == "zone-ingress" {
+            self.builder.ingress(zone, proxy.process, ip, proxy.dataplane)
         } else {
             let application = self.at(proxy.zone, proxy.host, APPLICATION);
             let app = format!("{}-app", proxy.process);
@@ -202,14 +139,12 @@ impl World {
                 .opt("--instance", proxy.process)
                 .opt("--zone", zone_name(proxy.zone))
                 .ready_at(application, "/");
-            self.fleet.start(echo)?;
-            self.fleet.wait_ready(&app, patience::scaled(START)).await?;
-            let file = self.write(&format!("{}.yaml", proxy.process), &dataplane(proxy, ip).to_string())?;
-            spec = spec.opt("--dataplane-file", file.display());
-        }
-        self.fleet.start(spec)?;
-        self.fleet.wait_ready(proxy.process, patience::scaled(START)).await?;
-        Ok(())
+            self.run(echo).await?;
+            self.builder.sidecar(zone, proxy.process, ip, &dataplane(proxy, ip))?
+        };
+        let process = process.flags(&["--drain-time", "30s", "--drain-quiet", "500ms"]);
+        self.run(process.spec(api, &[self.ip(proxy.zone, 1)], &self.builder.ca_file(zone)).await?)
+            .await
     }
 
     fn template(&self, port: u16) -> RequestTemplate {
@@ -238,7 +173,7 @@ impl World {
 
     /// Waits until zone east knows `wanted` ingress addresses of zone west.
     async fn addresses(&self, wanted: u64) -> anyhow::Result<()> {
-        let east = self.api("east", self.at(EAST, 1, API))?;
+        let east = self.api("east", self.ip(EAST, 1))?;
         wait_through(
             &format!("{wanted} addresses of ingresses"),
             patience::deadline(),
@@ -285,10 +220,6 @@ impl World {
 async fn put(api: &Api, path: &str, body: Value) -> anyhow::Result<()> {
     api.put(path, &body).await?.success().with_context(|| path.to_owned())?;
     Ok(())
-}
-
-async fn token(api: &Api, path: &str, body: Value) -> anyhow::Result<String> {
-    Ok(api.post(path, &body).await?.success()?.text().trim().to_owned())
 }
 
 fn identity() -> Value {
@@ -344,9 +275,12 @@ async fn who_is_told_to_stop_fails_no_call() {
     println!("If this test fails, its logs stay in {}", dir.join("logs").display());
     let world = World {
         fleet: Fleet::new(&dir).unwrap(),
-        dir: dir.clone(),
+        builder: MeshBuilder::new(Paths {
+            bin: bin.to_owned(),
+            envoy,
+            data: dir.clone(),
+        }),
         bin: bin.to_owned(),
-        envoy,
     };
     scenario(&world).await.unwrap();
     drop(world);
@@ -381,8 +315,8 @@ async fn scenario(world: &World) -> anyhow::Result<()> {
     }
     all_right(traffic).await;
     anyhow::ensure!(world.fleet.unasked_exits().is_empty(), "{:?}", world.fleet.unasked_exits());
-    let global = [world.api("global", world.at(100, 1, API))?];
-    let zone = |zone| world.api(zone_name(zone), world.at(zone, 1, API));
+    let global = [world.api("global", world.ip(100, 1))?];
+    let zone = |zone| world.api(zone_name(zone), world.ip(zone, 1));
     let at_rest = ursa_harness::at_rest::check(&global, &[zone(EAST)?, zone(WEST)?], &world.fleet.admin_sockets()).await;
     at_rest.map_err(anyhow::Error::msg)
 }

@@ -4,20 +4,19 @@
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::net::Ipv4Addr;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use ursa_harness::builder::{MeshBuilder, Paths, RaftGroup};
 use ursa_harness::client::{Api, Mode, Target, Trust};
-use ursa_harness::processes::{Fleet, POLL, Poll, Spec, wait_through};
+use ursa_harness::processes::{Fleet, POLL, Poll, wait_through};
 use ursa_test_kit::{network, patience};
 
 const START: Duration = Duration::from_secs(120);
 const API: u16 = 5682;
 const DIAGNOSTICS: u16 = 5680;
-const CLUSTER: u16 = 5683;
 const NODES: [u8; 3] = [1, 2, 3];
 
 fn ip(node: u8) -> Ipv4Addr {
@@ -26,32 +25,6 @@ fn ip(node: u8) -> Ipv4Addr {
 
 fn name(node: u8) -> String {
     format!("zone-{node}")
-}
-
-/// Runs a `global-cp pki` command, as an operator does.
-fn pki(global_cp: &Path, arguments: &[&str]) {
-    let done = Command::new(global_cp).arg("pki").args(arguments).output().unwrap();
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-}
-
-fn spec(dir: &Path, zone_cp: &Path, node: u8) -> Spec {
-    let at = |port: u16| json!({"address": format!("{}:{port}", ip(node))});
-    let members = NODES.map(|node| json!({"id": node, "address": format!("{}:{CLUSTER}", ip(node))}));
-    let pki = dir.join(format!("pki-{node}"));
-    let config = json!({
-        "zone": "east", "data_dir": dir.join(name(node)), "node": {"id": node},
-        "api": at(API), "dp_server": at(5678), "diagnostics": at(DIAGNOSTICS),
-        "cluster": {
-            "listen": format!("{}:{CLUSTER}", ip(node)), "members": members,
-            "cert_file": pki.join("node.crt"), "key_file": pki.join("node.key"), "ca_file": pki.join("ca.crt"),
-        },
-    });
-    let file = dir.join(format!("{}.yaml", name(node)));
-    std::fs::write(&file, config.to_string()).unwrap();
-    Spec::new(name(node), zone_cp)
-        .arg("run")
-        .opt("--config", file.display())
-        .ready_at((ip(node), DIAGNOSTICS).into(), "/ready")
 }
 
 /// Waits until all of `nodes` name the same leader, and returns it.
@@ -124,19 +97,29 @@ async fn another_node_takes_over_with_all_data() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     let ca = dir.join("ca").display().to_string();
-    pki(&global_cp, &["init", "--out", &ca, "--cluster", "east"]);
+    let builder = MeshBuilder::new(Paths {
+        bin: bin.to_owned(),
+        envoy: PathBuf::new(),
+        data: dir.to_owned(),
+    });
+    let group = RaftGroup {
+        pki: dir.to_owned(),
+        members: NODES.map(|node| (node.into(), ip(node))).into(),
+    };
+    builder.operate(&["pki", "init", "--out", &ca, "--cluster", "east"]).await.unwrap();
     for node in NODES {
-        let (id, out) = (node.to_string(), dir.join(format!("pki-{node}")).display().to_string());
-        let mut arguments = vec!["node", "--ca", &ca, "--id", &id, "--out", &out];
+        let (id, out) = (node.to_string(), group.node_pki(node.into()).display().to_string());
+        let mut arguments = vec!["pki", "node", "--ca", &ca, "--id", &id, "--out", &out];
         // Each certificate covers the addresses of all nodes. A standby node forwards connections to the active node, so a client can get
         // the active node's certificate at any address.
         let addresses = NODES.map(|node| ip(node).to_string());
         addresses.iter().for_each(|address| arguments.extend(["--address", address]));
-        pki(&global_cp, &arguments);
+        builder.operate(&arguments).await.unwrap();
     }
     let fleet = Fleet::new(dir).unwrap();
     for node in NODES {
-        fleet.start(spec(dir, &zone_cp, node)).unwrap();
+        let process = builder.control_plane(Some("east"), &name(node), ip(node));
+        fleet.start(process.member(node.into(), &group).spec().unwrap()).unwrap();
     }
     for node in NODES {
         fleet.wait_ready(&name(node), patience::scaled(START)).await.unwrap();

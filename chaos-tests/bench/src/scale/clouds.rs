@@ -10,9 +10,9 @@ use futures::future::join_all;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::time::Instant;
+use ursa_harness::builder::{MeshBuilder, port};
 use ursa_harness::clouds::proxies::{Destination, resource};
 use ursa_harness::clouds::{Clouds, HostApi, Paths, node_name, until};
-use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::report::{Report, milliseconds};
 use ursa_harness::times::Times;
@@ -66,7 +66,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
 
 async fn measure(paths: Paths, round_trips: &[Duration], report: &mut Report) -> anyhow::Result<()> {
     report.step("Start of the mesh");
-    let mut clouds = Clouds::new(paths, 3);
+    let mut clouds = MeshBuilder::new(paths).nodes(3).hosts();
     clouds.start_global(port::KDS).await?;
     clouds.start_zones().await?;
     clouds.start_ingress(1, port::INGRESS).await?;

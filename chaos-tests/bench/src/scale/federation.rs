@@ -2,13 +2,12 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use serde_json::{Value, json};
 use ursa_harness::client::Api;
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::Fleet;
 
-use super::process::{ControlPlane, merge, token};
+use super::process::{ControlPlane, builder_in};
 
 /// A running global control plane that can start zones. The zones get the IP addresses that follow its own.
 #[derive(Debug)]
@@ -49,9 +48,7 @@ impl Federation {
     /// # Errors
     /// If the control plane does not start.
     pub async fn start_with(bin: &Path, data: &Path, ip: Ipv4Addr, more: Value) -> anyhow::Result<Self> {
-        let mut settings = json!({"node": {"id": 1}, "kds": {"address": SocketAddr::from((ip, port::KDS))}});
-        merge(&mut settings, more);
-        let global = ControlPlane::start(bin, "global-cp", &data.join("global"), ip, port::KDS, settings).await?;
+        let global = ControlPlane::start(bin, None, &data.join("global"), ip, |node| node.settings(more)).await?;
         let zones = Zones {
             global: global.api().clone(),
             nodes: vec![ip],
@@ -85,15 +82,12 @@ impl Zones {
     /// If the control plane does not start.
     pub async fn start(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
         self.last = Ipv4Addr::from(u32::from(self.last) + 1);
-        let token_file = self.data.join(format!("{name}.token"));
-        let token = token(&self.global, "zone", &json!({"zone": name, "validFor": "24h"})).await?;
-        std::fs::write(&token_file, token).with_context(|| format!("cannot write {}", token_file.display()))?;
-        let kds: Vec<String> = self.nodes.iter().map(|node| format!("grpcs://{node}:{}", port::KDS)).collect();
-        let mut settings = json!({
-            "zone": name, "dp_server": {"address": SocketAddr::from((self.last, port::DP_SERVER))},
-            "global": {"addresses": kds, "ca_file": self.ca_file, "token_file": token_file.canonicalize()?},
-        });
-        merge(&mut settings, more);
-        ControlPlane::start(&self.bin, "zone-cp", &self.data.join(name), self.last, port::DP_SERVER, settings).await
+        let builder = builder_in(&self.data, &self.bin, Path::new(""))?;
+        let token = builder.zone_token(&self.global, name, name).await?;
+        let nodes = self.nodes.iter().map(|node| SocketAddr::from((*node, port::KDS)));
+        ControlPlane::start(&self.bin, Some(name), &self.data.join(name), self.last, |node| {
+            node.global(nodes, &self.ca_file, &token).settings(more)
+        })
+        .await
     }
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
+use ursa_harness::builder::merge;
 use ursa_harness::client::{Api, Target};
 use ursa_harness::envoy_admin::EnvoyAdmin;
 use ursa_harness::mesh::topology::port;
@@ -17,9 +18,8 @@ use ursa_harness::processes::{Poll, wait_through};
 use ursa_harness::report::Report;
 
 use super::calls::path::CallPath;
-use super::process::{ControlPlane, MESH, merge, put};
+use super::process::{ControlPlane, MESH, put};
 use super::topology::{dataplane, service_name};
-use super::traffic::caller;
 
 /// Maximum number of sockets that this process holds: a listener for each instance of the large service, and two for each connection.
 pub const CONNECTIONS: usize = 5000;
@@ -90,7 +90,7 @@ impl Mesh<'_> {
             &mut own["networking"]["outbound"][0],
             json!({"address": east.ip, "port": outbound.port()}),
         );
-        let spec = caller::sidecar(east, &own, port::READINESS + 2 + number, self.bin, self.envoy).await?;
+        let spec = east.sidecar(&own, port::READINESS + 2 + number, self.bin, self.envoy).await?;
         east.fleet().start(spec)?;
         east.fleet().wait_ready(&name, LIMIT).await?;
         Ok(Caller {
@@ -102,7 +102,7 @@ impl Mesh<'_> {
 }
 
 fn admin(zone_cp: &ControlPlane, proxy: &str) -> EnvoyAdmin {
-    EnvoyAdmin::in_work_dir(&zone_cp.fleet().dir().join(format!("{proxy}.dp")))
+    EnvoyAdmin::in_work_dir(&zone_cp.fleet().dir().join(proxy))
 }
 
 /// Returns the address of a Pod's inbound.

@@ -9,8 +9,8 @@ use futures::future::try_join_all;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use ursa_harness::builder::{self, Issuer as _, MeshBuilder, Paths, port};
 use ursa_harness::client::{Answer, Api, Target, Trust};
-use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::metrics::Metrics;
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::processes::{Fleet, POLL, Poll, Spec, ports, wait_through};
@@ -34,59 +34,86 @@ pub struct ControlPlane {
     /// The CA that the control plane's clients trust.
     pub trust: Trust,
     program: &'static str,
+    /// The zone's name, or `None` for a global control plane.
+    zone: Option<String>,
+    builder: MeshBuilder,
     fleet: Fleet,
     api: Api,
     diagnostics: Api,
 }
 
 impl ControlPlane {
-    /// Starts `bin/program` with its data in `dir`, and waits until it is ready. `settings` are added to its configuration; `server` is the port that
-    /// its clients connect to.
+    /// Starts the global control plane, or that of `zone`, with its data in `dir`, and waits until it is ready. `configure` can add
+    /// settings.
     ///
     /// # Errors
     /// If the program is missing, an address is in use, or the program does not become ready.
-    pub async fn start(bin: &Path, program: &'static str, dir: &Path, ip: Ipv4Addr, server: u16, settings: Value) -> anyhow::Result<Self> {
+    pub async fn start(
+        bin: &Path,
+        zone: Option<&str>,
+        dir: &Path,
+        ip: Ipv4Addr,
+        configure: impl FnOnce(builder::ControlPlane<'_>) -> builder::ControlPlane<'_>,
+    ) -> anyhow::Result<Self> {
+        let (program, server) = match zone {
+            None => ("global-cp", port::KDS),
+            Some(_) => ("zone-cp", port::DP_SERVER),
+        };
         let path = bin.join(program);
-        let path = path.canonicalize().ok().with_context(|| {
-            format!(
-                "{} is missing: `cargo build --release --bin {program}` makes it, and --bin says where it is",
-                path.display()
-            )
-        })?;
+        anyhow::ensure!(
+            path.exists(),
+            "{} is missing: `cargo build --release --bin {program}` makes it, and --bin says where it is",
+            path.display()
+        );
         let at = |port: u16| SocketAddr::from((ip, port));
-        let wanted = [port::API, port::DIAGNOSTICS, server].map(|port| (at(port), program));
-        ports::require_free(wanted)?;
+        ports::require_free([port::API, port::DIAGNOSTICS, server].map(|port| (at(port), program)))?;
         std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let fleet = Fleet::new(dir)?;
-        let data = fleet.dir().join("data");
-        let mut config = json!({
-            "data_dir": data,
-            "api": {"address": at(port::API).to_string()},
-            "diagnostics": {"address": at(port::DIAGNOSTICS).to_string()},
-        });
-        merge(&mut config, settings);
-        let file = fleet.dir().join("config.yaml");
-        std::fs::write(&file, serde_saphyr::to_string(&config)?).with_context(|| format!("cannot write {}", file.display()))?;
-        fleet.start(
-            Spec::new(program, path)
-                .arg("run")
-                .opt("--config", file.display())
-                .ready_at(at(port::DIAGNOSTICS), "/ready"),
-        )?;
+        let builder = builder_in(dir, bin, Path::new(""))?;
+        fleet.start(configure(builder.control_plane(zone, program, ip)).spec()?)?;
         fleet.wait_ready(program, START).await?;
-        let trust = Trust::from_ca_file(&data.join("tls/ca.crt"))?;
-        let token: PathBuf = data.join("admin-user-token");
-        let api = Api::new(Target::Tls(at(port::API), trust.clone()))
-            .with_token_file(&token)
-            .with_context(|| format!("cannot read {}", token.display()))?;
+        let ca_file = builder.ca_file(program);
         Ok(Self {
             ip,
-            trust,
+            trust: Trust::from_ca_file(&ca_file)?,
             program,
+            zone: zone.map(str::to_owned),
             fleet,
-            api,
+            api: builder.api(program, ip, &ca_file)?,
+            builder,
             diagnostics: Api::new(Target::Tcp(at(port::DIAGNOSTICS))),
         })
+    }
+
+    /// Returns how to start a sidecar of this zone, for the Dataplane `own`. The process is named after the Dataplane.
+    ///
+    /// # Errors
+    /// If the Dataplane has no name, there is no token in time, or a file cannot be written.
+    pub async fn sidecar(&self, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+        let name = own["name"].as_str().context("a Dataplane has a name")?;
+        let builder = builder_in(self.fleet.dir(), bin, envoy)?;
+        let sidecar = builder.sidecar(self.zone()?, name, self.ip, own)?.readiness((self.ip, readiness));
+        sidecar.spec(&self.api, &[self.ip], &self.ca_file()).await
+    }
+
+    /// Returns how to start an ingress of this zone, at the control plane's address.
+    ///
+    /// # Errors
+    /// If there is no token in time, or it cannot be saved.
+    pub async fn ingress(&self, name: &str, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+        let builder = builder_in(self.fleet.dir(), bin, envoy)?;
+        let ingress = builder.ingress(self.zone()?, name, self.ip, name).readiness((self.ip, readiness));
+        ingress.spec(&self.api, &[self.ip], &self.ca_file()).await
+    }
+
+    fn zone(&self) -> anyhow::Result<&str> {
+        self.zone.as_deref().context("a global control plane has no proxies")
+    }
+
+    /// Path of the control plane's data folder.
+    #[must_use]
+    pub fn data_dir(&self) -> PathBuf {
+        self.builder.path(self.program)
     }
 
     /// Kills the process with SIGKILL.
@@ -115,7 +142,7 @@ impl ControlPlane {
     /// If the zone does not get the mesh in time.
     pub async fn wait_for_mesh(&self) -> anyhow::Result<()> {
         let claims = json!({"mesh": MESH, "name": "first", "validFor": "1m"});
-        let issued = async || Ok(Poll::Ready(token(&self.api, "dataplane", &claims).await?));
+        let issued = async || Ok(Poll::Ready(self.api.issue("dataplane", &claims).await?));
         wait_through("the zone has the mesh", START, POLL, issued).await.map(drop)
     }
 
@@ -198,7 +225,7 @@ impl ControlPlane {
     /// Path of the PEM file with the CA of the control plane's servers.
     #[must_use]
     pub fn ca_file(&self) -> PathBuf {
-        self.fleet.dir().join("data/tls/ca.crt")
+        self.builder.ca_file(self.program)
     }
 
     /// A client of the control plane's REST API.
@@ -232,16 +259,14 @@ pub fn identity() -> Value {
     json!({"type": "MeshIdentity", "mesh": MESH, "name": IDENTITY, "spec": spec})
 }
 
-/// Merges the JSON object `from` into `into`, recursively.
-pub(super) fn merge(into: &mut Value, from: Value) {
-    match (into, from) {
-        (Value::Object(into), Value::Object(from)) => {
-            for (key, value) in from {
-                merge(into.entry(key).or_insert(Value::Null), value);
-            }
-        }
-        (into, from) => *into = from,
-    }
+/// Returns a builder whose data folder is `data`. The folders may be relative.
+pub(super) fn builder_in(data: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<MeshBuilder> {
+    let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
+    Ok(MeshBuilder::new(Paths {
+        bin: absolute(bin)?,
+        envoy: envoy.to_owned(),
+        data: absolute(data)?,
+    }))
 }
 
 /// Stores a resource, and returns the revision of the write.
@@ -252,15 +277,6 @@ pub async fn put(api: &Api, path: &str, resource: &Value) -> anyhow::Result<u64>
     let answer = api.put(path, resource).await.and_then(Answer::success);
     let answer = answer.with_context(|| format!("PUT {path}"))?;
     answer.revision().with_context(|| format!("PUT {path}: the answer has no revision"))
-}
-
-/// Requests a token of this kind (`dataplane` or `zone`).
-///
-/// # Errors
-/// If the request is refused.
-pub async fn token(api: &Api, kind: &str, claims: &Value) -> anyhow::Result<String> {
-    let answer = api.post(&format!("/tokens/{kind}"), claims).await.and_then(Answer::success);
-    Ok(answer.with_context(|| format!("POST /tokens/{kind}"))?.text().trim().to_owned())
 }
 
 /// Stores a MeshTimeout for the proxies of a workload, or for all. Returns its revision.
@@ -281,18 +297,11 @@ pub async fn put_timeout(api: &Api, name: &str, workload: Option<&str>, seconds:
 mod tests {
     use super::*;
 
-    #[test]
-    fn settings_are_added_to_what_is_there() {
-        let mut config = json!({"a": {"b": 1, "c": 2}, "d": 3});
-        merge(&mut config, json!({"a": {"c": 4, "e": 5}, "f": {"g": 6}}));
-        assert_eq!(config, json!({"a": {"b": 1, "c": 4, "e": 5}, "d": 3, "f": {"g": 6}}));
-    }
-
     #[tokio::test]
     async fn a_missing_program_is_told_with_the_way_out() {
         let dir = tempfile::tempdir().unwrap();
         let ip = Ipv4Addr::new(127, 0, 220, 99);
-        let missing = ControlPlane::start(dir.path(), "zone-cp", dir.path(), ip, port::DP_SERVER, json!({})).await;
+        let missing = ControlPlane::start(dir.path(), Some("east"), dir.path(), ip, |node| node).await;
         let told = format!("{:#}", missing.unwrap_err());
         assert!(told.contains("zone-cp is missing") && told.contains("--bin"), "{told}");
     }

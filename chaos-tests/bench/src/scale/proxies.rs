@@ -12,7 +12,6 @@ use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::mesh::topology::port;
 use ursa_harness::report::{Report, Row, milliseconds};
 use ursa_harness::times::Times;
 
@@ -60,8 +59,7 @@ pub struct Options {
 /// # Errors
 /// If the control plane does not start.
 pub async fn start(bin: &Path, data: &Path) -> anyhow::Result<ControlPlane> {
-    let settings = json!({"zone": ZONE, "dp_server": {"address": format!("{ADDRESS}:{}", port::DP_SERVER)}});
-    let zone_cp = ControlPlane::start(bin, "zone-cp", data, ADDRESS, port::DP_SERVER, settings).await?;
+    let zone_cp = ControlPlane::start(bin, Some(ZONE), data, ADDRESS, |node| node).await?;
     zone_cp.make_mesh().await?;
     put_timeout(zone_cp.api(), "all", None, 5).await?;
     Ok(zone_cp)

@@ -8,11 +8,12 @@ use futures::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use ursa_harness::builder::Issuer as _;
 use ursa_harness::client::{Answer, Api};
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::times::Times;
 
-use super::process::{ControlPlane, MESH, put, token};
+use super::process::{ControlPlane, MESH, put};
 use super::sidecar::{Reports, Shared, Sidecar};
 use super::topology::{INSTANCES, MOST, Size, ZONE, dataplane, service_name};
 
@@ -124,7 +125,7 @@ impl Sidecars {
             let n = have + n;
             let (name, service) = (format!("dp-{n}"), size.service_of(n));
             let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "24h"});
-            let token = token(api, "dataplane", &claims).await?;
+            let token = api.issue("dataplane", &claims).await?;
             let dataplane = dataplane(&self.zone, &name, n, service, size.named_by(n).as_ref().map(<[_; _]>::as_slice));
             let sidecar = Sidecar::new(self.shared.clone(), name, token, dataplane.to_string());
             anyhow::Ok(Arc::new(sidecar.calling(size.called_by_name(n))))

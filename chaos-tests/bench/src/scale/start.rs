@@ -22,7 +22,7 @@ use ursa_test_kit::redirected::{redirect_virtual_ips, resolve};
 
 use super::process::{ControlPlane, MESH, put};
 use super::topology::{CALLED_BY_NAME, REDIRECTED, ZONE, dataplane, hostname};
-use super::traffic::caller::{all_ran, pids, sidecar};
+use super::traffic::caller::{all_ran, pids};
 use super::{on_own_thread, proxies};
 use crate::store::usage::own_memory;
 
@@ -122,7 +122,7 @@ async fn start_zone(bin: &Path, envoy: &Path, data: &Path, services: usize) -> a
     for (n, readiness) in (0..CALLED_BY_NAME).zip(port::READINESS + 1..) {
         let name = format!("called-{n}");
         let own = dataplane(ZONE, &name, n + 1, n, Some(&[]));
-        zone_cp.fleet().start(sidecar(&zone_cp, &own, readiness, bin, envoy).await?)?;
+        zone_cp.fleet().start(zone_cp.sidecar(&own, readiness, bin, envoy).await?)?;
         zone_cp.fleet().wait_ready(&name, LIMIT).await?;
     }
     let store = async |api: &Api, n: usize| {
@@ -161,7 +161,7 @@ impl Mesh<'_> {
         let name = format!("measured-{}", self.started);
         let mut own = dataplane(ZONE, &name, 0, 0, None);
         (own["labels"]["kuma.io/workload"], own["networking"]["inbound"]) = (json!("measured"), json!([]));
-        let spec = sidecar(&self.zone_cp, &own, port::READINESS, self.bin, self.envoy).await?;
+        let spec = self.zone_cp.sidecar(&own, port::READINESS, self.bin, self.envoy).await?;
         self.zone_cp.fleet().start(spec.arg("--dns-enabled"))?;
         self.zone_cp.fleet().wait_ready(&name, LIMIT).await?;
         Ok(name)

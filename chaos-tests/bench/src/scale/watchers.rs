@@ -15,7 +15,6 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use ursa_harness::client::{Answer, Conn};
-use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::report::{Report, Row};
 use ursa_harness::times::Times;
@@ -205,8 +204,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         seconds,
     } = *options;
     report.step("Preparations");
-    let settings = json!({"node": {"id": 1}, "kds": {"address": format!("{ADDRESS}:{}", port::KDS)}});
-    let global_cp = ControlPlane::start(bin, "global-cp", data, ADDRESS, port::KDS, settings).await?;
+    let global_cp = ControlPlane::start(bin, None, data, ADDRESS, |node| node).await?;
     global_cp.make_mesh().await?;
     let policy = |number: usize| format!("policy-{number}");
     global_cp

@@ -8,12 +8,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::mesh::topology::port;
+use ursa_harness::builder::Issuer as _;
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::report::{Report, Row, milliseconds};
 use ursa_harness::times::Times;
 
-use super::process::{ControlPlane, put_timeout, token};
+use super::process::{ControlPlane, put_timeout};
 use super::topology::service_name;
 use super::zone::{Shared, Zone};
 use crate::store::usage::Usage;
@@ -79,8 +79,7 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     async fn start(bin: &Path, data: &Path, zones: usize, policies: usize, title: String, report: &'a mut Report) -> anyhow::Result<Self> {
         report.step(&format!("{title}: preparations"));
-        let settings = json!({"node": {"id": 1}, "kds": {"address": format!("{ADDRESS}:{}", port::KDS)}});
-        let global_cp = ControlPlane::start(bin, "global-cp", data, ADDRESS, port::KDS, settings).await?;
+        let global_cp = ControlPlane::start(bin, None, data, ADDRESS, |node| node).await?;
         global_cp.make_mesh().await?;
         let began = Instant::now();
         global_cp
@@ -94,7 +93,7 @@ impl<'a> Run<'a> {
             .each(zones, async |api, n| {
                 let name = format!("zone-{n}");
                 let claims = json!({"zone": name, "scope": ["cp"], "validFor": "24h"});
-                let token = token(api, "zone", &claims).await?;
+                let token = api.issue("zone", &claims).await?;
                 anyhow::Ok(Arc::new(Zone::new(shared.clone(), name, token)))
             })
             .await?;

@@ -2,20 +2,19 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::process::Command;
-use ursa_harness::client::{Api, Mode, Target, Trust};
+use ursa_harness::builder::{ControlPlane, MeshBuilder, Paths, port};
+use ursa_harness::client::{Api, Mode};
 use ursa_harness::clouds::proxies::identity;
 use ursa_harness::clouds::until;
 use ursa_harness::envoy_admin::EnvoyAdmin;
 use ursa_harness::faults::proxy::Link;
-use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::{Fleet, Spec};
+use ursa_harness::processes::Fleet;
 use ursa_test_kit::workloads::Server;
 use ursa_test_kit::{patience, redirected};
 
@@ -52,8 +51,7 @@ impl Output {
 /// The running programs. Dropping the mesh kills them.
 pub struct Mesh {
     pub fleet: Fleet,
-    bin: PathBuf,
-    envoy: PathBuf,
+    builder: MeshBuilder,
     /// The link from each zone's control plane to the global one.
     pub sync_links: BTreeMap<&'static str, Link>,
     /// The link from other zones to the ingress of each zone that is not hidden.
@@ -67,10 +65,11 @@ impl Mesh {
     /// Starts all programs of `bin` in the folder of `fleet`, and waits until every call works.
     pub async fn start(fleet: Fleet, bin: PathBuf, envoy: PathBuf) -> anyhow::Result<Self> {
         redirected::redirect_virtual_ips(REDIRECT_PORT);
+        let data = fleet.dir().to_owned();
+        let builder = MeshBuilder::new(Paths { bin, envoy, data });
         let mut mesh = Self {
             fleet,
-            bin,
-            envoy,
+            builder: builder.hidden_zone(SHOP, WEST).token_validity("720h"),
             sync_links: BTreeMap::new(),
             ingress_links: BTreeMap::new(),
             recipient: String::new(),
@@ -89,8 +88,8 @@ impl Mesh {
                 mesh.ingress_links.insert(ingress.zone, link);
             }
         }
-        mesh.start_control_plane(GLOBAL, "global-cp", json!({"kds": {"address": sync}}))
-            .await?;
+        let global = mesh.builder.control_plane(None, GLOBAL, control_plane_address(GLOBAL));
+        mesh.start_control_plane(GLOBAL, global).await?;
         let first = [json!({"type": "Mesh", "name": "default"}), identity(), policies::gateway()];
         mesh.ursactl(GLOBAL, "apply", &first).await?.success()?;
         let base: Vec<Value> = policies::base().into_values().collect();
@@ -111,10 +110,9 @@ impl Mesh {
 
     /// Returns a client of a control plane's API.
     pub fn api(&self, control_plane: &str) -> anyhow::Result<Api> {
-        let (folder, address) = (self.path(control_plane), (control_plane_address(control_plane), port::API).into());
-        let api = Api::new(Target::Tls(address, Trust::from_ca_file(&folder.join("tls/ca.crt"))?));
-        let api = api.with_mode(Mode::NewConnection).with_deadline(patience::deadline());
-        Ok(api.with_token_file(&folder.join("admin-user-token"))?)
+        let (address, ca_file) = (control_plane_address(control_plane), self.builder.ca_file(control_plane));
+        let api = self.builder.api(control_plane, address, &ca_file)?;
+        Ok(api.with_mode(Mode::NewConnection).with_deadline(patience::deadline()))
     }
 
     /// Sends a GET request to the global control plane.
@@ -140,7 +138,7 @@ impl Mesh {
         command.env("URSACTL_TOKEN_FILE", format!("{control_plane}/admin-user-token"));
         if !files.is_empty() {
             let documents: Vec<String> = files.iter().map(Value::to_string).collect();
-            command.args(["-f", &self.write("apply.yaml", &documents.join("\n---\n"))?]);
+            command.arg("-f").arg(self.builder.write("apply.yaml", &documents.join("\n---\n"))?);
         }
         run(command).await
     }
@@ -189,89 +187,45 @@ impl Mesh {
     }
 
     fn command(&self, program: &str, arguments: &str) -> Command {
-        let mut command = Command::new(self.bin.join(program));
-        command.args(arguments.split(' ').filter(|word| !word.is_empty()));
+        let mut command = self.builder.command(program);
         command
-            .current_dir(self.fleet.dir())
-            .env_clear()
-            .stdin(Stdio::null())
+            .args(arguments.split(' ').filter(|word| !word.is_empty()))
             .kill_on_drop(true);
         command
     }
 
-    /// Writes a file into the data folder, and returns its path.
-    fn write(&self, name: &str, content: &str) -> anyhow::Result<String> {
-        std::fs::write(self.path(name), content).with_context(|| format!("cannot write {name}"))?;
-        Ok(self.path(name).display().to_string())
-    }
-
-    async fn start_control_plane(&self, name: &str, program: &str, mut config: Value) -> anyhow::Result<()> {
-        let at = |port| SocketAddr::from((control_plane_address(name), port));
-        config["data_dir"] = json!(self.path(name));
-        config["api"] = json!({"address": at(port::API)});
-        config["diagnostics"] = json!({"address": at(port::DIAGNOSTICS)});
-        config["tls"] = json!({"extra_sans": [control_plane_address(name)]});
-        let file = self.write(&format!("{name}.yaml"), &config.to_string())?;
-        let spec = Spec::new(name, self.bin.join(program)).arg("run").opt("--config", file);
-        self.fleet.start(spec.ready_at(at(port::DIAGNOSTICS), "/ready"))?;
+    async fn start_control_plane(&self, name: &str, node: ControlPlane<'_>) -> anyhow::Result<()> {
+        let node = node.settings(json!({"tls": {"extra_sans": [control_plane_address(name)]}}));
+        self.fleet.start(node.spec()?)?;
         self.fleet.wait_ready(name, patience::deadline()).await?;
         until(&format!("{name} answers"), async || self.revision(name).await.map(drop)).await
     }
 
     async fn start_zone(&self, zone: &'static str) -> anyhow::Result<()> {
-        let token = self.token(zone, "zone", json!({"zone": zone, "scope": ["cp"]})).await?;
-        let addresses = [self.sync_links[zone].address()];
-        let global = json!({"addresses": addresses, "ca_file": self.path("global/tls/ca.crt"), "token_file": token});
-        let dp_server = json!({"address": SocketAddr::from((control_plane_address(zone), port::DP_SERVER))});
-        let config = json!({"zone": zone, "dp_server": dp_server, "global": global});
-        self.start_control_plane(zone, "zone-cp", config).await
-    }
-
-    /// Issues a token for the program `name`, and returns the path of its file.
-    async fn token(&self, name: &str, kind: &str, mut claims: Value) -> anyhow::Result<String> {
-        claims["validFor"] = json!("720h");
-        let (api, path) = (self.api(GLOBAL)?, format!("/tokens/{kind}"));
-        let token = until("a token", async || Ok(api.post(&path, &claims).await?.success()?.text())).await?;
-        self.write(&format!("{name}.token"), &token)
+        let token = self.builder.zone_token(&self.api(GLOBAL)?, zone, zone).await?;
+        let node = self.builder.control_plane(Some(zone), zone, control_plane_address(zone));
+        let node = node.global([self.sync_links[zone].address()], &self.builder.ca_file(GLOBAL), &token);
+        self.start_control_plane(zone, node).await
     }
 
     async fn start_proxy(&self, proxy: Proxy) -> anyhow::Result<()> {
-        let Proxy { name, zone, workload, .. } = proxy;
-        let mut claims = json!({"mesh": "default", "name": name, "workload": workload});
-        let spec = if INGRESSES.contains(&proxy) {
-            claims["tags"] = json!({"kuma.io/listener-zoneingress": ["enabled"]});
-            let spec = Spec::new(name, self.bin.join("zone-ingress")).arg("run");
-            let spec = spec.opt("--name", name).opt("--address", proxy.address());
-            match zone {
-                SHOP => spec.opt("--relay", WEST),
-                _ => spec
-                    .opt("--advertised-address", proxy.address())
-                    .opt("--advertised-port", ADVERTISED_PORT),
-            }
-        } else {
-            Spec::new(name, self.bin.join("dataplane"))
-                .arg("run")
-                .opt(
-                    "--dataplane-file",
-                    self.write(&format!("{name}.yaml"), &dataplane(proxy).to_string())?,
-                )
-                .env("KUMA_DNS_ENABLED", (proxy == ROAM).to_string())
-                .env("KUMA_DNS_PROXY_PORT", DNS_PORT.to_string())
+        let Proxy { name, zone, .. } = proxy;
+        let (address, is_ingress) = (proxy.address(), INGRESSES.contains(&proxy));
+        let process = match is_ingress {
+            true => self.builder.ingress(zone, name, address, name),
+            false => self.builder.sidecar(zone, name, address, &dataplane(proxy))?,
         };
-        let spec = spec
-            .opt(
-                "--cp-address",
-                format!("https://{}:{}", control_plane_address(zone), port::DP_SERVER),
-            )
-            .opt("--ca-cert-file", self.path(zone).join("tls/ca.crt").display())
-            .opt("--dataplane-token-file", self.token(name, "dataplane", claims).await?)
-            .opt("--envoy", self.envoy.display())
-            .opt("--concurrency", 1)
-            .opt("--work-dir", self.path(name).display())
-            .opt("--readiness-address", proxy.address())
-            .opt("--drain-time", format!("{}ms", patience::scaled(DRAIN_TIME).as_millis()));
-        self.fleet
-            .start(spec.ready_at((proxy.address(), port::READINESS).into(), "/ready"))?;
+        let (nodes, ca_file) = ([control_plane_address(zone)], self.builder.ca_file(zone));
+        let mut spec = process.spec(&self.api(GLOBAL)?, &nodes, &ca_file).await?;
+        if !is_ingress {
+            spec = spec
+                .env("KUMA_DNS_ENABLED", (proxy == ROAM).to_string())
+                .env("KUMA_DNS_PROXY_PORT", DNS_PORT.to_string());
+        } else if zone != SHOP {
+            spec = spec.opt("--advertised-address", address).opt("--advertised-port", ADVERTISED_PORT);
+        }
+        let drain_time = format!("{}ms", patience::scaled(DRAIN_TIME).as_millis());
+        self.fleet.start(spec.opt("--drain-time", drain_time))?;
         self.fleet.wait_ready(name, 2 * patience::deadline()).await.map(drop)
     }
 }

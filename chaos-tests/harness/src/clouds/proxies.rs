@@ -3,12 +3,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use http::Method;
 use serde_json::{Value, json};
-use tokio::process::Command;
 use ursa_test_kit::workloads::{Call, Caller, Protocol, Server};
 
 use super::{Clouds, HostApi, until};
+use crate::builder::{Proxy, port};
 use crate::client::{Api, Target};
-use crate::mesh::topology::port;
 
 /// The ports of the backend, with their protocols.
 pub const PORTS: [(u16, Protocol, &str); 3] = [
@@ -47,8 +46,8 @@ pub fn identity() -> Value {
 }
 
 impl Clouds {
-    /// Starts the zones `east` and `west`, and the frontend. Also creates a MeshIdentity, a MeshTrafficPermission that allows calls from
-    /// `east`, and the backend's MeshMultiZoneService. The global control plane must be running.
+    /// Starts the frontend, and the zones `east` and `west` unless they run. Also creates a MeshIdentity, a MeshTrafficPermission that
+    /// allows calls from `east`, and the backend's MeshMultiZoneService. The global control plane must be running.
     ///
     /// # Errors
     /// If a write is refused, or a program does not become ready.
@@ -62,7 +61,9 @@ impl Clouds {
         let service = json!({"selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "backend"}}}, "ports": ports});
         global.put(resource("MeshMultiZoneService", "backend", service)).await?;
         for zone in ["east", "west"] {
-            self.start_zone(zone, port::KDS, &[]).await?;
+            if self.pid(zone).is_none() {
+                self.start_zone(zone, port::KDS, &[]).await?;
+            }
         }
         let outbounds = PORTS.iter().flat_map(|(port, ..)| {
             let west = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "west"}, "port": port});
@@ -114,12 +115,9 @@ impl Clouds {
     /// # Errors
     /// If it does not become ready.
     pub async fn start_ingress_in(&mut self, zone: &str, number: u8, flags: &[&str]) -> anyhow::Result<()> {
-        let (name, mut command) = (format!("ingress-{number}"), self.command("zone-ingress"));
-        command.args(["run", "--name", &name, "--address", &self.host(zone).address().to_string()]);
-        command.args(flags);
-        let token = json!({"workload": "zone-ingress", "tags": {"kuma.io/listener-zoneingress": ["enabled"]}});
-        self.start_proxy(zone, &name, Ipv4Addr::new(127, 0, 3, number), token, command)
-            .await
+        let (name, builder) = (format!("ingress-{number}"), self.builder());
+        let ingress = builder.ingress(zone, &name, self.host(zone).address(), &name).flags(flags);
+        self.start_proxy(zone, Ipv4Addr::new(127, 0, 3, number), ingress).await
     }
 
     /// Returns a client that calls the backend from the frontend's host. Waits until a first call has succeeded. The client opens a new
@@ -155,36 +153,22 @@ impl Clouds {
         let labels = self.sidecar_labels.iter().copied().chain([("kuma.io/workload", workload)]);
         let labels: Value = labels.map(|(key, value)| (key, json!(value))).collect();
         let dataplane = json!({"type": "Dataplane", "mesh": crate::MESH, "name": name, "labels": labels, "networking": networking});
-        let mut command = self.command("dataplane");
-        command.arg("run").args(&self.sidecar_flags).arg("--dataplane-file");
-        command.arg(self.write(&format!("{name}.yaml"), &dataplane.to_string())?);
-        self.start_proxy(zone, name, ip, json!({"workload": workload}), command).await
+        let builder = self.builder();
+        let sidecar = builder.sidecar(zone, name, ip, &dataplane)?.flags(&self.sidecar_flags);
+        self.start_proxy(zone, ip, sidecar).await
     }
 
-    /// Requests a dataplane token with `claims`, and starts a proxy with that token. Waits until the proxy is ready at `ip`.
-    async fn start_proxy(&mut self, zone: &str, name: &str, ip: Ipv4Addr, mut claims: Value, mut command: Command) -> anyhow::Result<()> {
-        (claims["mesh"], claims["name"], claims["validFor"]) = (json!(crate::MESH), json!(name), json!("24h"));
-        let api = self.zone(zone)?;
-        let token = until("a token", async || {
-            api.call(Method::POST, "/tokens/dataplane", Some(claims.clone())).await
-        })
-        .await?;
-        let host = self.host(zone).clone();
-        command.args(["--cp-address", &format!("https://{}", host.socket(port::DP_SERVER))]);
-        command.args(["--ca-cert-file", &format!("{zone}/tls/ca.crt"), "--concurrency", "1"]);
-        command.args([
-            "--readiness-address",
-            &ip.to_string(),
-            "--readiness-port",
-            &port::READINESS.to_string(),
-        ]);
-        command
-            .arg("--dataplane-token-file")
-            .arg(self.write(&format!("{name}.token"), &token.text())?);
-        command.envs(self.proxy_environment.clone());
-        command.arg("--envoy").arg(&self.paths.envoy);
-        command.arg("--work-dir").arg(self.paths.data.join(name));
-        self.start(name, host.clone(), command).await?;
+    /// Starts a proxy, and waits until it is ready at `ip`.
+    async fn start_proxy(&mut self, zone: &str, ip: Ipv4Addr, proxy: Proxy<'_>) -> anyhow::Result<()> {
+        let (host, ca_file) = (self.host(zone).clone(), self.builder().ca_file(zone));
+        let proxy = proxy.readiness((ip, port::READINESS));
+        let spec = proxy.spec(&self.zone(zone)?, &[host.address()], &ca_file).await?;
+        let spec = self
+            .proxy_environment
+            .iter()
+            .fold(spec, |spec, (name, value)| spec.env(name, value));
+        let name = spec.name.clone();
+        self.start(host.clone(), spec).await?;
         let api = Api::new(Target::Tcp((ip, port::READINESS).into()));
         let readiness = HostApi { host, api };
         until(&format!("{name} is ready"), async || {

@@ -2,22 +2,14 @@
 //! has its configuration.
 //!
 //! Nothing is prepared by hand: tokens, CAs and configuration come from the programs themselves, as for a user.
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
-
-use anyhow::Context as _;
 use futures::future::try_join_all;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::zone_nodes;
-use crate::client::Api;
-use crate::mesh::topology::{MESH, Proxy};
+use crate::mesh::topology::Proxy;
 use crate::mesh::{Demo, SOON, START};
 use crate::processes::{POLL, Poll, wait_through};
-
-/// How long the demo's tokens are valid.
-const TOKEN_VALIDITY: &str = "24h";
 
 /// Starts the global control plane, the zones and the proxies.
 ///
@@ -48,10 +40,8 @@ pub async fn global(demo: &mut Demo) -> anyhow::Result<()> {
 /// Creates the CA of the cluster and a certificate for each node, as an operator does.
 async fn cluster_pki(demo: &mut Demo) -> anyhow::Result<()> {
     let start = Instant::now();
-    for arguments in demo.places.pki_commands(&demo.topology) {
-        let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        demo.places.operate(&arguments).await?;
-    }
+    let group = demo.places.global_group(&demo.topology);
+    demo.places.builder().certificates("demo", &group).await?;
     demo.report.did(
         "global-cp pki init, and pki node for each: a CA and the nodes' certificates",
         start.elapsed(),
@@ -80,15 +70,14 @@ async fn globals(demo: &mut Demo) -> anyhow::Result<()> {
 /// # Errors
 /// If a process does not start, or a wait times out.
 pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
-    let global = demo.global()?;
+    let (global, builder) = (demo.global()?, demo.places.builder());
     let zones = demo.topology.zones.clone();
     let start = Instant::now();
     for zone in &zones {
         if !zone.further_nodes.is_empty() {
-            zone_nodes::certificates(demo, zone).await?;
+            builder.certificates(&zone.control_plane(), &demo.places.zone_group(zone)).await?;
         }
-        let body = json!({"zone": zone.name, "validFor": TOKEN_VALIDITY});
-        save_token(&global, "/tokens/zone", &body, &demo.places.token_file(&zone.control_plane())).await?;
+        builder.zone_token(&global, &zone.name, &zone.control_plane()).await?;
         demo.fleet.start(demo.places.zone(&demo.topology, zone)?)?;
     }
     let names: Vec<String> = zones.iter().map(|z| z.control_plane()).collect();
@@ -154,70 +143,19 @@ pub async fn proxies(demo: &mut Demo) -> anyhow::Result<()> {
 /// # Errors
 /// If there is no token in time, or a program cannot be started.
 pub async fn start_proxy(demo: &Demo, proxy: &Proxy) -> anyhow::Result<()> {
-    if proxy.is_ingress() {
-        let zone = demo.topology.zone(&proxy.zone);
-        save_dataplane_token(demo, &demo.zone(zone)?, proxy).await?;
-        return demo.fleet.start(demo.places.ingress(zone, proxy));
+    if !proxy.is_ingress() {
+        demo.fleet.start(demo.places.application(proxy))?;
     }
-    demo.fleet.start(demo.places.application(proxy))?;
-    start_sidecar(demo, proxy).await
+    start_proxy_alone(demo, proxy).await
 }
 
-/// Gets a token for a sidecar and starts it, without an application. Does not wait until it is ready.
+/// Gets a token for a proxy and starts it, without an application. Does not wait until it is ready.
 ///
 /// # Errors
 /// If there is no token in time, or the program cannot be started.
-pub async fn start_sidecar(demo: &Demo, proxy: &Proxy) -> anyhow::Result<()> {
+pub async fn start_proxy_alone(demo: &Demo, proxy: &Proxy) -> anyhow::Result<()> {
     let zone = demo.topology.zone(&proxy.zone);
-    save_dataplane_token(demo, &demo.zone(zone)?, proxy).await?;
-    demo.fleet.start(demo.places.sidecar(zone, proxy))
-}
-
-/// Requests a proxy's token and saves it in a file. It retries, because a zone that has just started may not have received the
-/// signing key from the global control plane yet.
-async fn save_dataplane_token(demo: &Demo, api: &Api, proxy: &Proxy) -> anyhow::Result<()> {
-    let mut body =
-        json!({"name": proxy.dataplane, "mesh": MESH, "type": "dataplane", "workload": proxy.workload, "validFor": TOKEN_VALIDITY});
-    if proxy.is_ingress() {
-        // This tag allows the ingress to publish the zone's address.
-        body["tags"] = json!({"kuma.io/listener-zoneingress": ["enabled"]});
-        if demo.places.by_name {
-            body["tags"]["kuma.io/listener-zoneegress"] = json!(["enabled"]);
-        }
-    }
-    let what = format!("a token for {} from zone {}", proxy.name, proxy.zone);
-    wait_through(&what, SOON, POLL, async || {
-        let got = save_token(api, "/tokens/dataplane", &body, &demo.places.token_file(&proxy.name)).await;
-        Ok(got.map_or_else(|error| Poll::NotYet(format!("{error:#}")), Poll::Ready))
-    })
-    .await?;
-    Ok(())
-}
-
-async fn save_token(api: &Api, path: &str, body: &Value, file: &Path) -> anyhow::Result<()> {
-    let token = api
-        .post(path, body)
-        .await?
-        .success()
-        .with_context(|| format!("POST {path}"))?
-        .text();
-    anyhow::ensure!(token.split('.').count() == 3, "POST {path} did not answer with a token");
-    write_secret(file, &token)
-}
-
-/// Writes a file that only its owner can read.
-///
-/// # Errors
-/// If the file cannot be written.
-pub fn write_secret(file: &Path, text: &str) -> anyhow::Result<()> {
-    let mut out = std::fs::OpenOptions::new()
-        .create(true)
-        .truncate(true)
-        .write(true)
-        .mode(0o600)
-        .open(file)?;
-    std::io::Write::write_all(&mut out, text.trim().as_bytes())?;
-    Ok(())
+    demo.fleet.start(demo.places.proxy(&demo.zone(zone)?, zone, proxy).await?)
 }
 
 /// Returns the names of the zones that are online. A zone is online if one of its subscriptions has a connect time and no disconnect time.
@@ -233,6 +171,8 @@ fn online_zones(overview: &Value) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

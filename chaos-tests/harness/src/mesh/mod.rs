@@ -18,7 +18,7 @@ use programs::{Paths, path_of};
 use tokio::signal::unix::{SignalKind, signal};
 use topology::{Proxy, Topology, Zone, port};
 
-use crate::client::{Answer, Api, Target, Trust};
+use crate::client::{Answer, Api, Target};
 use crate::echo::EchoReply;
 use crate::envoy_admin::EnvoyAdmin;
 use crate::processes::logs::Allowed;
@@ -171,11 +171,7 @@ impl Demo {
     /// # Errors
     /// If the control plane has not created its CA and admin token yet.
     pub fn api(&self, control_plane: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<Api> {
-        let trust = Trust::from_ca_file(&self.places.ca_file(control_plane))?;
-        let token = self.places.admin_token_file(control_plane);
-        Api::new(Target::Tls((ip, port::API).into(), trust))
-            .with_token_file(&token)
-            .with_context(|| format!("cannot read {}", token.display()))
+        self.places.builder().api(control_plane, ip, &self.places.ca_file(control_plane))
     }
 
     /// A client of the global control plane.

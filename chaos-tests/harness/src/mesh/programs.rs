@@ -1,4 +1,4 @@
-//! How each program of the demo is started: its configuration, its arguments, and where it reports that it is ready.
+//! Describes each program of the demo with the [`MeshBuilder`], and adds the demo's own settings.
 //!
 //! Every process writes only below a folder of its own in the folder of the run.
 use std::path::{Path, PathBuf};
@@ -7,7 +7,9 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use ursa_model::{Kind, Scope};
 
-use super::topology::{Global, MESH, Proxy, Topology, Zone, port};
+use super::topology::{Global, Proxy, Topology, Zone, port};
+use crate::builder::{self, ControlPlane, MeshBuilder, RaftGroup};
+use crate::client::Api;
 use crate::faults::shim::Shim;
 use crate::processes::Spec;
 
@@ -52,9 +54,22 @@ pub const OUTSIDE: &str = "outside";
 const OUTSIDE_IP: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 3, 1);
 
 /// Drain times of a sidecar. They are long enough for requests in flight, and short enough that the demo shuts down quickly.
-const DRAIN: [(&str, &str); 2] = [("--drain-time", "3s"), ("--drain-quiet", "200ms")];
+const DRAIN: [&str; 4] = ["--drain-time", "3s", "--drain-quiet", "200ms"];
 
 impl Paths {
+    /// Returns the builder of this mesh.
+    #[must_use]
+    pub fn builder(&self) -> MeshBuilder {
+        let mut builder = MeshBuilder::new(builder::Paths {
+            bin: self.bin.clone(),
+            envoy: self.envoy.clone(),
+            data: self.data.clone(),
+        });
+        // The manual names this folder.
+        builder.options.config_folder = "config";
+        builder
+    }
+
     /// Path of the program with this name.
     #[must_use]
     pub fn program(&self, name: &str) -> PathBuf {
@@ -73,7 +88,7 @@ impl Paths {
         if cluster.exists() {
             return cluster;
         }
-        self.data.join(control_plane).join("tls/ca.crt")
+        self.builder().ca_file(control_plane)
     }
 
     /// Folder of the global cluster's CA. It does not exist if the global control plane is a single node.
@@ -88,46 +103,32 @@ impl Paths {
         self.data.join("pki").join(control_plane)
     }
 
-    /// Folder of a node's certificate.
-    #[must_use]
-    pub fn node_pki(&self, global: &Global) -> PathBuf {
-        self.data.join("pki").join(global.name())
+    /// The nodes of the global control plane.
+    pub(super) fn global_group(&self, topology: &Topology) -> RaftGroup {
+        RaftGroup {
+            pki: self.data.join("pki"),
+            members: topology.globals.iter().map(|node| (node.id, node.ip)).collect(),
+        }
     }
 
-    /// The commands that make the cluster's CA and a certificate for each node, as an operator would.
-    #[must_use]
-    pub fn pki_commands(&self, topology: &Topology) -> Vec<Vec<String>> {
-        let ca = self.cluster_ca().display().to_string();
-        let words = |words: &[&str]| words.iter().map(|&w| w.to_owned()).collect::<Vec<_>>();
-        let mut commands = vec![words(&["pki", "init", "--out", &ca, "--cluster", "demo"])];
-        for global in &topology.globals {
-            let (id, address, out) = (global.id.to_string(), global.ip.to_string(), self.node_pki(global));
-            commands.push(words(&[
-                "pki",
-                "node",
-                "--ca",
-                &ca,
-                "--id",
-                &id,
-                "--address",
-                &address,
-                "--out",
-                &out.display().to_string(),
-            ]));
+    /// The nodes of a zone's control plane.
+    pub(super) fn zone_group(&self, zone: &Zone) -> RaftGroup {
+        RaftGroup {
+            pki: self.zone_pki(&zone.control_plane()),
+            members: zone.nodes().collect(),
         }
-        commands
     }
 
     /// File of the admin token that a control plane made at its first start.
     #[must_use]
     pub fn admin_token_file(&self, control_plane: &str) -> PathBuf {
-        self.data.join(control_plane).join("admin-user-token")
+        self.builder().admin_token_file(control_plane)
     }
 
     /// File in which the demo stores the token for this process.
     #[must_use]
     pub fn token_file(&self, process: &str) -> PathBuf {
-        self.data.join("tokens").join(process)
+        self.builder().token_file(process)
     }
 
     /// Reads a resource file as JSON.
@@ -145,21 +146,13 @@ impl Paths {
     /// # Errors
     /// If the command fails. The error contains its message.
     pub async fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let mut command = tokio::process::Command::new(self.program("global-cp"));
-        let done = command.args(arguments).env_clear().output().await?;
-        anyhow::ensure!(
-            done.status.success(),
-            "global-cp {} failed: {}",
-            arguments.join(" "),
-            String::from_utf8_lossy(&done.stderr)
-        );
-        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+        self.builder().operate(arguments).await
     }
 
     /// The configuration file of a control plane.
     #[must_use]
     pub fn config_file(&self, process: &str) -> PathBuf {
-        self.data.join("config").join(format!("{process}.yaml"))
+        self.builder().config_file(process)
     }
 
     /// Changes the configuration of a control plane, for its next start.
@@ -171,15 +164,7 @@ impl Paths {
         let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         let mut config: Value = serde_saphyr::from_str(&text).with_context(|| format!("{} is not valid YAML", path.display()))?;
         change(&mut config);
-        self.write_config(process, &config).map(drop)
-    }
-
-    fn write_config(&self, process: &str, config: &Value) -> anyhow::Result<PathBuf> {
-        let path = self.config_file(process);
-        let text = serde_saphyr::to_string(config).with_context(|| format!("configuration of {process}"))?;
-        std::fs::create_dir_all(self.data.join("config"))?;
-        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(path)
+        self.builder().write(path, &format!("{config:#}\n")).map(drop)
     }
 
     /// Writes the configuration of a global node, and returns how to start it.
@@ -187,30 +172,16 @@ impl Paths {
     /// # Errors
     /// If the configuration cannot be written.
     pub fn global(&self, topology: &Topology, global: &Global) -> anyhow::Result<Spec> {
-        let at = |port: u16| format!("{}:{port}", global.ip);
-        let mut config = json!({
-            "data_dir": self.data.join(global.name()),
-            "node": {"id": global.id},
-            "api": {"address": at(port::API)},
-            "kds": {"address": at(port::KDS)},
-            "diagnostics": {"address": at(port::DIAGNOSTICS)},
-        });
+        let builder = self.builder();
+        let mut node = builder.control_plane(None, &global.name(), global.ip);
         if topology.is_cluster() {
-            let pki = self.node_pki(global);
-            let member = |id: u64, address: std::net::SocketAddr| json!({"id": id, "address": address.to_string()});
-            let members: Vec<Value> = topology
-                .globals
-                .iter()
-                .map(|g| member(g.id, (g.ip, port::CLUSTER).into()))
-                .collect();
             let own = topology.links.nodes.iter().filter(|((from, _), _)| *from == global.id);
-            let detours: Vec<Value> = own.map(|((_, to), address)| member(*to, *address)).collect();
-            config["cluster"] = json!({
-                "listen": at(port::CLUSTER), "members": members, "dial": detours,
-                "cert_file": pki.join("node.crt"), "key_file": pki.join("node.key"), "ca_file": pki.join("ca.crt"),
-            });
+            let detours: Vec<Value> = own.map(|((_, to), address)| json!({"id": to, "address": address})).collect();
+            node = node
+                .member(global.id, &self.global_group(topology))
+                .settings(json!({"cluster": {"dial": detours}}));
         }
-        let mut spec = self.control_plane("global-cp", &global.name(), config, (global.ip, port::DIAGNOSTICS).into())?;
+        let mut spec = self.with_store_sizes(node).spec()?;
         if let Some(shim) = &self.shim {
             for (name, value) in shim.environment(&global.name())? {
                 spec = spec.env(name, value);
@@ -233,55 +204,28 @@ impl Paths {
     /// # Errors
     /// If the configuration cannot be written.
     pub fn zone_node(&self, topology: &Topology, zone: &Zone, (id, ip): (u64, std::net::Ipv4Addr)) -> anyhow::Result<Spec> {
-        let at = |port: u16| format!("{ip}:{port}");
         let first = topology.globals.first().context("a topology without a global control plane")?;
-        let globals: Vec<String> = topology
-            .globals
-            .iter()
-            .map(|to| {
-                let direct = (to.ip, port::KDS).into();
-                let address = topology.links.zones.get(&(zone.name.clone(), to.id)).copied();
-                format!("grpcs://{}", address.unwrap_or(direct))
-            })
-            .collect();
-        let name = zone.node(id);
-        let mut config = json!({
-            "zone": zone.name,
-            "data_dir": self.data.join(&name),
-            "node": {"id": id},
-            "global": {"addresses": globals, "ca_file": self.ca_file(&first.name()), "token_file": self.token_file(&zone.control_plane())},
-            "api": {"address": at(port::API)},
-            "dp_server": {"address": at(port::DP_SERVER)},
-            "diagnostics": {"address": at(port::DIAGNOSTICS)},
+        let globals = topology.globals.iter().map(|to| {
+            let detour = topology.links.zones.get(&(zone.name.clone(), to.id));
+            detour.copied().unwrap_or((to.ip, port::KDS).into())
         });
+        let (builder, name) = (self.builder(), zone.node(id));
+        let mut node = builder.control_plane(Some(&zone.name), &name, ip);
+        node = node.global(globals, &self.ca_file(&first.name()), &self.token_file(&zone.control_plane()));
         if !zone.further_nodes.is_empty() {
-            let pki = self.zone_pki(&zone.control_plane()).join(id.to_string());
-            let members: Vec<Value> = zone
-                .nodes()
-                .take_while(|(other, _)| *other <= id)
-                .map(|(id, ip)| json!({"id": id, "address": format!("{ip}:{}", port::CLUSTER)}))
-                .collect();
-            config["cluster"] = json!({
-                "listen": at(port::CLUSTER), "members": members,
-                "cert_file": pki.join("node.crt"), "key_file": pki.join("node.key"), "ca_file": pki.join("ca.crt"),
-            });
-            if id > 1 {
-                config["cluster"]["first_start"] = json!("join");
-                config["cluster"]["join_token_file"] = json!(self.token_file(&name));
-            }
+            let mut group = self.zone_group(zone);
+            group.members.retain(|(other, _)| *other <= id);
+            node = node.member(id, &group);
         }
-        self.control_plane("zone-cp", &name, config, (ip, port::DIAGNOSTICS).into())
+        if id > 1 {
+            node = node.settings(json!({"cluster": {"first_start": "join", "join_token_file": self.token_file(&name)}}));
+        }
+        self.with_store_sizes(node).spec()
     }
 
-    fn control_plane(&self, program: &str, name: &str, mut config: Value, ready: std::net::SocketAddr) -> anyhow::Result<Spec> {
-        if let Some(sizes) = self.store {
-            config["store"] = json!({"snapshot_every": sizes.snapshot_every, "segment_bytes": sizes.segment_bytes});
-        }
-        let config = self.write_config(name, &config)?;
-        Ok(Spec::new(name, self.program(program))
-            .arg("run")
-            .opt("--config", config.display())
-            .ready_at(ready, "/ready"))
+    fn with_store_sizes<'a>(&self, node: ControlPlane<'a>) -> ControlPlane<'a> {
+        let Some(sizes) = self.store else { return node };
+        node.settings(json!({"store": {"snapshot_every": sizes.snapshot_every, "segment_bytes": sizes.segment_bytes}}))
     }
 
     /// Returns how to start the application behind a sidecar.
@@ -295,33 +239,6 @@ impl Paths {
             .ready_at(address, "/")
     }
 
-    /// Returns how to start a sidecar.
-    #[must_use]
-    pub fn sidecar(&self, zone: &Zone, sidecar: &Proxy) -> Spec {
-        let folder = if self.by_name { "names" } else { "dataplanes" };
-        let dataplane = self.resources.join(folder).join(format!("{}.yaml", sidecar.name));
-        let spec = self.proxy("dataplane", zone, sidecar).opt("--dataplane-file", dataplane.display());
-        if self.by_name && sidecar.workload == "frontend" {
-            return spec.opt("--transparent-proxy-config", REDIRECTED);
-        }
-        spec
-    }
-
-    /// Returns how to start a zone ingress.
-    #[must_use]
-    pub fn ingress(&self, zone: &Zone, ingress: &Proxy) -> Spec {
-        let spec = self
-            .proxy("zone-ingress", zone, ingress)
-            .opt("--name", &ingress.dataplane)
-            .opt("--mesh", MESH)
-            .opt("--address", ingress.ip)
-            .opt("--port", port::INGRESS);
-        if self.by_name {
-            return spec.opt("--egress-port", port::EGRESS);
-        }
-        spec
-    }
-
     /// Returns how to start the server outside of the mesh.
     #[must_use]
     pub fn outside(&self) -> Spec {
@@ -333,25 +250,27 @@ impl Paths {
             .ready_at(address, "/")
     }
 
-    fn proxy(&self, program: &str, zone: &Zone, proxy: &Proxy) -> Spec {
-        let control_planes: Vec<String> = zone.nodes().map(|(_, ip)| format!("https://{ip}:{}", port::DP_SERVER)).collect();
-        let mut spec = Spec::new(&proxy.name, self.program(program))
-            .arg("run")
-            .opt("--cp-address", control_planes.join(","))
-            .opt("--ca-cert-file", self.ca_file(&zone.control_plane()).display())
-            .opt("--dataplane-token-file", self.token_file(&proxy.name).display())
-            .opt("--envoy", self.envoy.display())
-            // Give each Envoy one worker thread, because there are more Envoys than cores.
-            .opt("--concurrency", 1)
-            .opt("--work-dir", proxy.work_dir(&self.data).display())
-            .opt("--readiness-address", proxy.ip)
-            .opt("--readiness-port", port::READINESS)
-            .opt("--diagnostics-address", proxy.at(port::DIAGNOSTICS))
-            .ready_at(proxy.at(port::READINESS), "/ready");
-        for (option, value) in DRAIN {
-            spec = spec.opt(option, value);
+    /// Gets a token from the zone's `api`, and returns how to start a sidecar or a zone ingress.
+    pub(super) async fn proxy(&self, api: &Api, zone: &Zone, proxy: &Proxy) -> anyhow::Result<Spec> {
+        let builder = self.builder();
+        let mut process = if proxy.is_ingress() {
+            builder.ingress(&zone.name, &proxy.name, proxy.ip, &proxy.dataplane)
+        } else {
+            let folder = if self.by_name { "names" } else { "dataplanes" };
+            let file = self.resources.join(folder).join(format!("{}.yaml", proxy.name));
+            builder.sidecar_from_file(&zone.name, &proxy.name, proxy.ip, &file)?
+        };
+        if self.by_name && proxy.is_ingress() {
+            process = process.with_egress();
+        } else if self.by_name && proxy.workload == "frontend" {
+            process = process.flags(&["--transparent-proxy-config", REDIRECTED]);
         }
-        spec
+        let nodes = Vec::from_iter(zone.nodes().map(|(_, ip)| ip));
+        let spec = process
+            .flags(&DRAIN)
+            .spec(api, &nodes, &self.ca_file(&zone.control_plane()))
+            .await?;
+        Ok(spec.opt("--diagnostics-address", proxy.at(port::DIAGNOSTICS)))
     }
 }
 
@@ -383,7 +302,7 @@ pub fn fresh_folder(path: &Path) -> anyhow::Result<()> {
         );
         std::fs::remove_dir_all(path).with_context(|| format!("cannot empty {}", path.display()))?;
     }
-    std::fs::create_dir_all(path.join("tokens")).with_context(|| format!("cannot make {}", path.display()))?;
+    std::fs::create_dir_all(path).with_context(|| format!("cannot make {}", path.display()))?;
     std::fs::write(mark, "Made by the demo; emptied at its next start.\n")?;
     Ok(())
 }
@@ -476,12 +395,9 @@ mod tests {
         let zone = config(places.zone(&topology, topology.zone("west")).unwrap());
         assert_eq!(zone["global"]["addresses"][0], "grpcs://127.0.100.1:7101");
         assert_eq!(zone["global"]["addresses"][2], "grpcs://127.0.100.3:5685");
-        let commands = places.pki_commands(&topology);
-        assert_eq!(commands.len(), 4);
-        assert_eq!(
-            commands[3][..6],
-            ["pki", "node", "--ca", &places.cluster_ca().display().to_string(), "--id", "3"]
-        );
+        let group = places.global_group(&topology);
+        assert_eq!((group.members.len(), group.members[2].0), (3, 3));
+        assert_eq!(group.pki.join("ca"), places.cluster_ca());
     }
 
     #[test]

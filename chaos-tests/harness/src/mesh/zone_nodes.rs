@@ -3,30 +3,9 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::bring_up::write_secret;
 use super::topology::{Global, Zone, port};
 use super::{Demo, START};
 use crate::processes::{POLL, Poll, wait_through};
-
-/// Creates the CA for a zone's nodes, and a certificate for each node.
-///
-/// # Errors
-/// If `global-cp pki` fails.
-pub async fn certificates(demo: &Demo, zone: &Zone) -> anyhow::Result<()> {
-    let pki = demo.places.zone_pki(&zone.control_plane());
-    let ca = pki.join("ca").display().to_string();
-    demo.places
-        .operate(&["pki", "init", "--out", &ca, "--cluster", &zone.control_plane()])
-        .await?;
-    for (id, ip) in zone.nodes() {
-        let (id, ip) = (id.to_string(), ip.to_string());
-        let out = pki.join(&id).display().to_string();
-        demo.places
-            .operate(&["pki", "node", "--ca", &ca, "--id", &id, "--address", &ip, "--out", &out])
-            .await?;
-    }
-    Ok(())
-}
 
 /// Adds the other nodes of a zone's control plane to the Raft group of its first node. Each node joins with a token, and then becomes a
 /// voter.
@@ -40,7 +19,7 @@ pub async fn join(demo: &mut Demo, zone: &Zone) -> anyhow::Result<()> {
         let invited = json!({"id": id, "address": format!("{ip}:{}", port::CLUSTER)});
         let answer = api.post("/cluster/members", &invited).await?.success()?.json::<Value>()?;
         let token = answer["token"].as_str().context("no token for the node")?;
-        write_secret(&demo.places.token_file(&zone.node(id)), token)?;
+        demo.places.builder().write(demo.places.token_file(&zone.node(id)), token)?;
         demo.fleet.start(demo.places.zone_node(&demo.topology, zone, (id, ip))?)?;
         demo.fleet.wait_ready(&zone.node(id), START).await?;
     }

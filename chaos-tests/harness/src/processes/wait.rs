@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use ursa_test_kit::patience;
 
 /// Poll interval. A delay of 5 ms does not affect the results, and a check puts almost no load on a local process.
 pub const POLL: Duration = Duration::from_millis(5);
@@ -88,6 +89,15 @@ where
 {
     let look = async || Ok(look().await.unwrap_or_else(|error| Poll::NotYet(format!("{error:#}"))));
     wait_until(what, deadline, poll, look).await
+}
+
+/// Repeats `check` until it succeeds, and returns its value.
+///
+/// # Errors
+/// If `check` has not succeeded by [`patience::deadline`]. The error includes the last failure.
+pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let waited = wait_through(what, patience::deadline(), POLL, async || check().await.map(Poll::Ready));
+    Ok(Box::pin(waited).await?.0)
 }
 
 /// The schedule of an open loop: slot `n` is due at `start + n / rate`, even if earlier slots were late.

@@ -2,11 +2,14 @@
 mod calls;
 mod control_plane;
 mod hidden;
+mod options;
+mod overload;
 mod zone_checks;
 
 use std::time::Duration;
 
-use ursa_harness::clouds::{Clouds, Paths};
+use ursa_harness::builder::{MeshBuilder, Paths};
+use ursa_harness::clouds::Clouds;
 use ursa_test_kit::links::Link;
 
 pub fn link(round_trip_ms: u64) -> Link {
@@ -15,11 +18,16 @@ pub fn link(round_trip_ms: u64) -> Link {
 
 /// Creates the hosts. Skips the test if a program is missing.
 pub fn clouds(data: &tempfile::TempDir, nodes: usize) -> Option<Clouds> {
+    Some(builder(data)?.nodes(nodes).hosts())
+}
+
+/// Returns the builder of a mesh. Skips the test if a program is missing.
+pub fn builder(data: &tempfile::TempDir) -> Option<MeshBuilder> {
     ursa_test_kit::network::isolate();
     let paths = Paths {
         bin: crate::programs(&["global-cp", "zone-cp", "dataplane", "zone-ingress", "ursactl"])?.to_owned(),
         envoy: ursa_test_kit::envoy::find()?,
         data: data.path().to_owned(),
     };
-    Some(Clouds::new(paths, nodes))
+    Some(MeshBuilder::new(paths))
 }

@@ -11,12 +11,12 @@ use ursa_harness::client::{Answer, Api, Target};
 use ursa_harness::mesh::START;
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::{POLL, Poll, Spec, wait_through};
+use ursa_harness::processes::{POLL, Poll, wait_through};
 
 use crate::scale::federation::Federation;
-use crate::scale::process::{ControlPlane, MESH, put, token};
+use crate::scale::process::{ControlPlane, MESH, put};
 use crate::scale::topology::dataplane;
-use crate::scale::traffic::caller::{pids, proxy, sidecar};
+use crate::scale::traffic::caller::pids;
 use crate::store::usage::Usage;
 
 /// The proxies that a call passes, in that order.
@@ -77,10 +77,9 @@ impl CallPath {
             for outbound in networking["outbound"].as_array_mut().into_iter().flatten() {
                 outbound["address"] = json!(zone_cp.ip);
             }
-            zone_cp.fleet().start(sidecar(zone_cp, &own, port::READINESS, bin, envoy).await?)?;
+            zone_cp.fleet().start(zone_cp.sidecar(&own, port::READINESS, bin, envoy).await?)?;
         }
-        west.fleet()
-            .start(zone_ingress(&west, ingress, port::READINESS + 1, bin, envoy).await?)?;
+        west.fleet().start(west.ingress(ingress, port::READINESS + 1, bin, envoy).await?)?;
 
         let through_proxies = Api::new(Target::Tcp((east.ip, port::OUTBOUND).into()));
         let look = async || Ok(Poll::Ready(through_proxies.get("/").await.and_then(Answer::success)?));
@@ -101,14 +100,4 @@ impl CallPath {
         let [caller, ingress, callee] = self.envoys.map(Usage::of);
         Ok([caller?.cpu_s, ingress?.cpu_s, callee?.cpu_s])
     }
-}
-
-/// Builds the process specification of a zone ingress at the zone's address.
-pub(crate) async fn zone_ingress(zone_cp: &ControlPlane, name: &str, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
-    let tags = json!({"kuma.io/listener-zoneingress": ["enabled"]});
-    let claims = json!({"mesh": MESH, "name": name, "workload": "zone-ingress", "tags": tags, "validFor": "24h"});
-    let token = token(zone_cp.api(), "dataplane", &claims).await?;
-    let spec = proxy(zone_cp, &bin.join("zone-ingress"), name, &token, readiness, envoy)?;
-    let spec = spec.opt("--name", name).opt("--mesh", MESH);
-    Ok(spec.opt("--address", zone_cp.ip).opt("--port", port::INGRESS))
 }

@@ -17,6 +17,7 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use ursa_harness::builder::Issuer as _;
 use ursa_harness::client::{Answer, Api, Trust};
 use ursa_harness::processes::Fleet;
 use ursa_harness::processes::wait::{POLL, Poll, pause_until, wait_through, wait_until};
@@ -24,7 +25,7 @@ use ursa_harness::report::{Report, Row};
 use ursa_harness::times::Times;
 
 use self::figures::Figures;
-use super::process::{IDENTITY, MESH, identity, token};
+use super::process::{IDENTITY, MESH, identity};
 use super::sidecar::{Shared, Sidecar};
 use super::topology::{dataplane, service_name};
 use crate::store::usage::{Usage, own_memory, proportional};
@@ -240,7 +241,7 @@ impl Planes {
                 // Retry, because the zone must first get the signing key from the global control plane.
                 let what = format!("zone {} issues a token", zone.name);
                 let got = wait_through(&what, START, POLL, async || {
-                    Ok(Poll::Ready(token(&zone.api, "dataplane", &claims).await?))
+                    Ok(Poll::Ready(zone.api.issue("dataplane", &claims).await?))
                 });
                 let (token, _) = got.await?;
                 let number = all.len();

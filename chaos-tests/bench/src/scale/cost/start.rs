@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+use ursa_harness::builder::Issuer as _;
 use ursa_harness::client::{Answer, Api, Target};
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::{Poll, wait_through};
@@ -15,7 +16,7 @@ use ursa_harness::processes::{Fleet, Spec};
 
 use super::figures::Figures;
 use super::{START, Zone};
-use crate::scale::process::{MESH, token};
+use crate::scale::process::MESH;
 use crate::scale::topology::{MOST, dataplane, service_name};
 use crate::store::usage::Usage;
 
@@ -34,7 +35,7 @@ pub(super) async fn measure(envoy: &Path, zone: &Zone, services: usize, dir: &Pa
     let claims = json!({"mesh": MESH, "name": NAME, "workload": service_name(services), "validFor": "1h"});
     let request = json!({
         "mesh": MESH, "name": NAME, "proxyType": "dataplane", "caCert": zone.ca,
-        "dataplaneToken": token(&zone.api, "dataplane", &claims).await?,
+        "dataplaneToken": zone.api.issue("dataplane", &claims).await?,
         "dataplaneResource": dataplane(zone.name, NAME, MOST, services, Some(&called)).to_string(),
         "workdir": fleet.dir(), "readinessPort": port::READINESS,
     });

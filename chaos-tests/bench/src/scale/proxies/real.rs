@@ -8,6 +8,7 @@ use axum::Router;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
+use ursa_harness::builder::merge;
 use ursa_harness::client::{Answer, Api, Target};
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::Pace;
@@ -15,10 +16,10 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use ursa_harness::report::Report;
 
 use super::JOIN;
-use crate::scale::calls::path::{ENVOYS, zone_ingress};
-use crate::scale::process::{ControlPlane, MESH, merge, put};
+use crate::scale::calls::path::ENVOYS;
+use crate::scale::process::{ControlPlane, MESH, put};
 use crate::scale::topology::{Size, ZONE, dataplane, service_name};
-use crate::scale::traffic::caller::{pids, sidecar};
+use crate::scale::traffic::caller::pids;
 use crate::store::usage::own_memory;
 
 /// Number of real proxies.
@@ -60,9 +61,9 @@ impl Real {
             outbound["address"] = json!(ip);
         }
         let fleet = zone_cp.fleet();
-        fleet.start(sidecar(zone_cp, &server, port::READINESS, bin, envoy).await?)?;
-        fleet.start(sidecar(zone_cp, &client, port::READINESS + 1, bin, envoy).await?)?;
-        fleet.start(zone_ingress(zone_cp, ingress, port::READINESS + 2, bin, envoy).await?)?;
+        fleet.start(zone_cp.sidecar(&server, port::READINESS, bin, envoy).await?)?;
+        fleet.start(zone_cp.sidecar(&client, port::READINESS + 1, bin, envoy).await?)?;
+        fleet.start(zone_cp.ingress(ingress, port::READINESS + 2, bin, envoy).await?)?;
         for name in ENVOYS {
             fleet.wait_ready(name, JOIN).await?;
         }

@@ -15,11 +15,9 @@ use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{Load, Plan};
 use ursa_test_kit::workloads::{Call, Caller, Fault, Protocol, Server, SteadyCalls};
 
-use crate::scale::calls::path::zone_ingress;
 use crate::scale::federation::Federation;
 use crate::scale::process::{ControlPlane, put};
 use crate::scale::topology::{dataplane, service_name};
-use crate::scale::traffic::caller::sidecar;
 
 /// The zones.
 pub const ZONES: [&str; 3] = ["east", "west", "north"];
@@ -125,10 +123,10 @@ impl Mesh {
                 }
                 if extras.joined && service == 0 {
                     own["labels"]["ursa.io/multi-zone"] = json!("true");
-                    let ingress = zone_ingress(&zone_cp, "ingress", port::READINESS - 1, bin, envoy).await?;
+                    let ingress = zone_cp.ingress("ingress", port::READINESS - 1, bin, envoy).await?;
                     zone_cp.fleet().start(ingress)?;
                 }
-                let spec = sidecar(&zone_cp, &own, offset(port::READINESS, service), bin, envoy).await?;
+                let spec = zone_cp.sidecar(&own, offset(port::READINESS, service), bin, envoy).await?;
                 zone_cp.fleet().start(extras.sidecars.iter().fold(spec, Spec::arg))?;
             }
             for (protocol, _, port) in OTHER_PROTOCOLS.into_iter().filter(|_| extras.all_protocols) {

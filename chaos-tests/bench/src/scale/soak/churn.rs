@@ -8,16 +8,16 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use ursa_harness::builder::{Issuer as _, merge};
 use ursa_harness::client::Api;
 use ursa_harness::mesh::START;
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::Pace;
 
 use crate::scale::calls::path::CallPath;
-use crate::scale::process::{ControlPlane, MESH, merge, put, put_timeout, token};
+use crate::scale::process::{ControlPlane, MESH, put, put_timeout};
 use crate::scale::sidecar::{Reports, Shared, Sidecar};
 use crate::scale::topology::{MOST, dataplane, service_name};
-use crate::scale::traffic::caller::sidecar;
 
 /// The zone of the Pods. It has the real ingress.
 const ZONE: &str = "west";
@@ -58,7 +58,7 @@ impl<'a> Churn<'a> {
         }
         zone_cp
             .fleet()
-            .start(sidecar(zone_cp, &own, port::READINESS + 2, bin, envoy).await?)?;
+            .start(zone_cp.sidecar(&own, port::READINESS + 2, bin, envoy).await?)?;
         zone_cp.fleet().wait_ready("neighbour", START).await?;
         Ok(Self {
             global: path.federation.global.api(),
@@ -116,7 +116,7 @@ impl<'a> Churn<'a> {
         let name = format!("pod-{number:07}");
         // A day of the month lasts two minutes. The zone keeps a record of each token until it expires.
         let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "2m"});
-        let token = token(self.zone_cp.api(), "dataplane", &claims).await?;
+        let token = self.zone_cp.api().issue("dataplane", &claims).await?;
         let own = dataplane(ZONE, &name, number % (MOST / 2), service, Some(&called));
         let sidecar = Arc::new(Sidecar::new(self.shared.clone(), name.clone(), token, own.to_string()));
         let counted = |service: usize| {

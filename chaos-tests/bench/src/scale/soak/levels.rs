@@ -20,7 +20,7 @@ impl Levels {
     /// Measures a control plane, and the proxies that were started beside it.
     pub(super) fn sample(&mut self, site: &str, plane: &ControlPlane) -> anyhow::Result<()> {
         let mut add = |name: String, bytes| self.0.entry(name).or_default().push(bytes);
-        add(format!("{site}: disk"), allocated(&plane.fleet().dir().join("data")));
+        add(format!("{site}: disk"), allocated(&plane.data_dir()));
         for (name, pid) in plane.fleet().pids() {
             add(format!("{site}: memory of {name}"), own_memory(pid)?);
             for (envoy, _) in procfs::descendants(pid).into_iter().filter(|(_, command)| command == "envoy") {

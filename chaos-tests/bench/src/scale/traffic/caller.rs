@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::Router;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::Pace;
 use ursa_harness::processes::{POLL, Poll, Spec, procfs, wait_through};
 
-use crate::scale::process::{ControlPlane, MESH, put, token};
+use crate::scale::process::{ControlPlane, MESH, put};
 use crate::scale::topology::{dataplane, service_name};
 use crate::store::usage::Usage;
 
@@ -159,44 +159,7 @@ async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, e
     for outbound in own["networking"]["outbound"].as_array_mut().into_iter().flatten() {
         outbound["address"] = json!(ip);
     }
-    sidecar(zone_cp, &own, port::READINESS, bin, envoy).await
-}
-
-/// Builds the process specification of a sidecar for the Dataplane `own`. The process is named after the Dataplane.
-///
-/// # Errors
-/// If the Dataplane has no name, the token request fails, a file cannot be written, or the program is not built.
-pub async fn sidecar(zone_cp: &ControlPlane, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
-    let name = own["name"].as_str().context("a Dataplane has a name")?;
-    let claims = json!({"mesh": MESH, "name": name, "workload": own["labels"]["kuma.io/workload"], "validFor": "24h"});
-    let token = token(zone_cp.api(), "dataplane", &claims).await?;
-    let file = zone_cp.fleet().dir().join(format!("{name}.json"));
-    std::fs::write(&file, own.to_string())?;
-    let spec = proxy(zone_cp, &bin.join("dataplane"), name, &token, readiness, envoy)?;
-    Ok(spec.opt("--dataplane-file", file.display()))
-}
-
-/// Builds the part of the process specification that sidecars and ingresses have in common. The proxy listens on its zone's address.
-///
-/// # Errors
-/// If the program is not built.
-pub fn proxy(zone_cp: &ControlPlane, program: &Path, name: &str, token: &str, readiness: u16, envoy: &Path) -> anyhow::Result<Spec> {
-    let (ip, file) = (zone_cp.ip, |ending: &str| zone_cp.fleet().dir().join(format!("{name}.{ending}")));
-    std::fs::write(file("token"), token)?;
-    let built = program
-        .canonicalize()
-        .with_context(|| format!("{} is not built", program.display()))?;
-    Ok(Spec::new(name, built)
-        .arg("run")
-        .opt("--cp-address", format!("https://{ip}:{}", port::DP_SERVER))
-        .opt("--ca-cert-file", zone_cp.ca_file().display())
-        .opt("--dataplane-token-file", file("token").display())
-        .opt("--envoy", envoy.display())
-        .opt("--concurrency", 1)
-        .opt("--work-dir", file("dp").display())
-        .opt("--readiness-address", ip)
-        .opt("--readiness-port", readiness)
-        .ready_at((ip, readiness).into(), "/ready"))
+    zone_cp.sidecar(&own, port::READINESS, bin, envoy).await
 }
 
 /// The process ids of a proxy's program and of its Envoy.
