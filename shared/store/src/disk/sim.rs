@@ -524,10 +524,8 @@ impl DiskFile for SimFile {
         let mut state = self.disk.enter(false)?;
         state.powered()?;
         let live = &state.inode(self.inode)?.live;
-        let rest = live.get(index(offset)..).unwrap_or_default();
-        let read = rest.len().min(buf.len());
-        buf.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
-        Ok(read)
+        let mut rest = live.get(index(offset)..).unwrap_or_default();
+        io::Read::read(&mut rest, buf)
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -1,9 +1,10 @@
 //! openraft's test suite for log storage and state machines, on the simulated disk and on real files.
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
+use tempfile::TempDir;
 
 use super::{Confirmed, Entries, Machine, TypeConfig};
 use crate::disk::{Disk, RealDisk, SimDisk};
@@ -32,31 +33,29 @@ fn build(disk: Arc<dyn Disk>, dir: &Path) -> (Entries, Machine) {
     (entries, Machine::new(disk, Arc::new(snapshots), loaded, noted, 20_000).unwrap())
 }
 
-struct Simulated;
-
-impl StoreBuilder<TypeConfig, Entries, Machine> for Simulated {
-    async fn build(&self) -> Result<((), Entries, Machine), StorageError<TypeConfig>> {
-        let (entries, machine) = build(Arc::new(SimDisk::new(1)), &PathBuf::from("/node"));
-        Ok(((), entries, machine))
-    }
+/// The disk of a run. Both runs share this type, because the suite compiles again for each type of builder.
+enum Medium {
+    Simulated,
+    Files,
 }
 
-struct Files;
-
-impl StoreBuilder<TypeConfig, Entries, Machine, tempfile::TempDir> for Files {
-    async fn build(&self) -> Result<(tempfile::TempDir, Entries, Machine), StorageError<TypeConfig>> {
-        let dir = tempfile::tempdir().unwrap();
-        let (entries, machine) = build(Arc::new(RealDisk), dir.path());
+impl StoreBuilder<TypeConfig, Entries, Machine, Option<TempDir>> for Medium {
+    async fn build(&self) -> Result<(Option<TempDir>, Entries, Machine), StorageError<TypeConfig>> {
+        let dir = matches!(self, Self::Files).then(|| tempfile::tempdir().unwrap());
+        let (entries, machine) = match &dir {
+            Some(dir) => build(Arc::new(RealDisk), dir.path()),
+            None => build(Arc::new(SimDisk::new(1)), Path::new("/node")),
+        };
         Ok((dir, entries, machine))
     }
 }
 
 #[tokio::test]
 async fn openrafts_suite_passes_on_the_simulated_disk() {
-    Suite::test_all(Simulated).await.unwrap();
+    Suite::test_all(Medium::Simulated).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openrafts_suite_passes_on_files() {
-    Suite::test_all(Files).await.unwrap();
+    Suite::test_all(Medium::Files).await.unwrap();
 }
