@@ -25,7 +25,7 @@ static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C ta
 cluster_tests = built=$$($(CARGO) build --locked --test cluster --message-format json-render-diagnostics | \
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'); cp --remove-destination "$$built" $(TARGET)/debug/cluster-tests
 
-.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start bench-large soak images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-upgrade test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
+.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together stress bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start bench-large soak images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-upgrade test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 # A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
 help:
@@ -114,12 +114,13 @@ check: lint-tools envoy ## first: format, lint and test the crates that have cha
 # Each part is a job in .github/workflows/nightly.yml, and must end within the six hours that GitHub gives a job.
 NIGHTLY_PARTS := faults seeds programs clusters
 .PHONY: $(addprefix nightly-,$(NIGHTLY_PARTS))
-nightly: ## test: the long runs, six hours: chaos, together, soak, simulation, fuzzing, renewals, test-install, test-apps, conformance, demo-kubernetes | PART=faults, seeds, programs or clusters
+nightly: ## test: the long runs, six hours: chaos, stress, together, soak, simulation, fuzzing, renewals, test-install, test-apps, conformance, demo-kubernetes | PART=faults, seeds, programs or clusters
 	@$(MAKE) --no-print-directory -j1 $(addprefix nightly-,$(or $(PART),$(NIGHTLY_PARTS)))
 
 nightly-faults:
 	@$(MAKE) --no-print-directory test-long
 	@$(MAKE) --no-print-directory chaos
+	@$(MAKE) --no-print-directory stress
 	@$(MAKE) --no-print-directory together DURATION=1h
 	@$(MAKE) --no-print-directory soak PROGRAMS=$(BIN)
 	@$(MAKE) --no-print-directory bench-large PROGRAMS=$(BIN)
@@ -164,6 +165,10 @@ endif
 together: prerequisites envoy build ## fault: take random steps that mix the features, and compare real calls with a model | SEED=n STEPS=100 DURATION=1h FIRST=Restore,Gates
 	@exec $(TARGET)/debug/chaos together --envoy "$(envoy_bin)" --out $(TARGET)/together $(if $(SEED),--seed $(SEED)) \
 	  $(if $(STEPS),--steps $(STEPS)) $(if $(FIRST),--begin-with $(FIRST)) $(if $(DURATION),--duration $(DURATION))
+
+stress: prerequisites envoy build ## fault: disturb a chain of busy services, with the mesh and without; 25 minutes | DISTURBANCE=burst LAYOUT=one-zone ZONES=down OLD=folder
+	@ulimit -Sn hard; exec $(TARGET)/debug/chaos stress --envoy "$(envoy_bin)" --out $(TARGET)/stress $(if $(DISTURBANCE),--disturbance $(DISTURBANCE)) \
+	  $(if $(LAYOUT),--layout $(LAYOUT)) $(if $(ZONES),--zones $(ZONES)) $(if $(OLD),--bin "$(OLD)")
 
 chaos-list: build ## fault: list the chaos scenarios
 	@$(TARGET)/debug/chaos list

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use ursa_chaos::check;
 use ursa_chaos::check::target::Address;
 use ursa_chaos::scenarios::{SCENARIOS, Scenario, Settings, chosen, run};
-use ursa_chaos::together;
+use ursa_chaos::{stress, together};
 use ursa_harness::mesh::Options;
 use ursa_harness::report::page;
 
@@ -37,6 +37,8 @@ enum Command {
     /// Test the features together: take random steps in one real mesh, and compare real calls with a model, `why`, plans and restarts.
     /// Exits with 1 if a judge disagrees
     Together(Together),
+    /// Disturb a chain of busy services, with the mesh and without. Exits with 1 if the mesh makes the outage worse
+    Stress(stress::Options),
 }
 
 #[derive(Debug, Args)]
@@ -199,6 +201,7 @@ async fn main() -> ExitCode {
         }
         Command::Run(arguments) => chaos(arguments).await,
         Command::Check(arguments) => check(arguments).await,
+        Command::Stress(options) => programs_folder(options.bin.clone()).and_then(|bin| stress::run(&options, &bin)),
         Command::Together(arguments) => arguments.run(),
     };
     match done {

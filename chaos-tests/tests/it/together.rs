@@ -1,15 +1,27 @@
-//! A few random steps of `chaos together`, with a fixed seed. `make nightly` runs it for an hour.
+//! Short runs of `chaos together` and `chaos stress`. `make nightly` runs them at length.
 use std::process::Command;
 
-#[test]
-fn no_judge_disagrees_in_fifteen_random_steps() {
+fn chaos(arguments: &[&str]) {
     let programs = crate::programs(&["global-cp", "zone-cp", "dataplane", "zone-ingress", "ursactl"]);
     let (Some(_), Some(envoy)) = (programs, ursa_test_kit::envoy::find()) else {
         return;
     };
     let out = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
-    command.args(["together", "--seed", "1", "--steps", "15", "--skip-recovery"]);
-    let status = command.arg("--envoy").arg(envoy).arg("--out").arg(out.path()).status().unwrap();
-    assert!(status.success(), "data and logs are kept in {}", out.keep().display());
+    command.args(arguments).arg("--envoy").arg(envoy).arg("--out").arg(out.path());
+    assert!(
+        command.status().unwrap().success(),
+        "data and logs are kept in {}",
+        out.keep().display()
+    );
+}
+
+#[test]
+fn no_judge_disagrees_in_fifteen_random_steps() {
+    chaos(&["together", "--seed", "1", "--steps", "15", "--skip-recovery"]);
+}
+
+#[test]
+fn the_mesh_adds_no_load_to_a_service_that_sheds_it() {
+    chaos(&["stress", "--disturbance=load-shedding", "--layout=one-zone", "--zones=up"]);
 }

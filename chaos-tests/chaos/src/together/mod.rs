@@ -63,12 +63,7 @@ pub struct Options {
 /// # Errors
 /// If the mesh does not start, a program ends unasked, or a step cannot be taken.
 pub fn run(options: &Options) -> anyhow::Result<bool> {
-    // Only a thread other than the main one can enter the namespace. The threads of its runtime inherit it.
-    let isolated = || {
-        ursa_test_kit::network::isolate();
-        tokio::runtime::Runtime::new()?.block_on(Box::pin(run_isolated(options)))
-    };
-    std::thread::scope(|scope| scope.spawn(isolated).join()).map_err(|_| anyhow!("the run has panicked"))?
+    crate::isolated(async || Box::pin(run_isolated(options)).await)
 }
 
 async fn run_isolated(options: &Options) -> anyhow::Result<bool> {

@@ -38,6 +38,7 @@ pub struct Call {
     pub(super) upload: Body,
     pub(super) download: Body,
     pub(super) deadline: Duration,
+    pub(super) is_stalled: bool,
 }
 
 impl Default for Call {
@@ -49,6 +50,7 @@ impl Default for Call {
             upload: Body::bytes(0),
             download: Body::bytes(16),
             deadline: patience::deadline(),
+            is_stalled: false,
         }
     }
 }
@@ -85,6 +87,11 @@ impl Call {
         let name: HeaderName = name.parse().expect("a valid header name");
         self.headers.append(name, value.parse().expect("a valid header value"));
         self
+    }
+
+    /// Makes the caller read nothing of the answer's body, until the deadline ends the call.
+    pub fn stalled(self) -> Self {
+        Self { is_stalled: true, ..self }
     }
 
     /// Sets the time after which the caller gives up, from connecting to the answer's last byte. Default: [`patience::deadline`].

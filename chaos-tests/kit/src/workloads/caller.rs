@@ -18,6 +18,8 @@ use super::{Call, Failure, Outcome, Protocol};
 pub struct Caller {
     protocol: Protocol,
     address: SocketAddr,
+    /// The addresses that new connections go to in turn, in place of `address`.
+    instances: Arc<Mutex<Vec<SocketAddr>>>,
     runtime: Handle,
     /// The connections that later calls may use. `None` if each call opens its own.
     pool: Option<Arc<Mutex<Vec<Connection>>>>,
@@ -32,6 +34,7 @@ impl Caller {
         Self {
             protocol,
             address,
+            instances: Arc::default(),
             runtime: Handle::current(),
             pool: None,
             outcomes: Some(Arc::default()),
@@ -44,6 +47,11 @@ impl Caller {
     pub fn reuse_connections(self) -> Self {
         let pool = Some(Arc::default());
         Self { pool, ..self }
+    }
+
+    /// Makes the caller and its clones connect to these addresses in round robin, as a client without a mesh does.
+    pub fn balance_over(&self, instances: Vec<SocketAddr>) {
+        *self.instances.lock() = instances;
     }
 
     /// Stops the caller from recording the result of each call, so that its memory does not grow in a test that runs for days.
@@ -133,8 +141,9 @@ impl Caller {
                 return Ok(connection);
             }
         }
-        self.connections.fetch_add(1, Ordering::Relaxed);
-        let connection = Connection::open(self.protocol, self.address).await?;
+        let (turn, instances) = (self.connections.fetch_add(1, Ordering::Relaxed), self.instances.lock().clone());
+        let address = turn.checked_rem(instances.len()).map_or(self.address, |index| instances[index]);
+        let connection = Connection::open(self.protocol, address).await?;
         if let (Some(pool), Some(shared)) = (&self.pool, connection.share()) {
             *pool.lock() = vec![shared];
         }

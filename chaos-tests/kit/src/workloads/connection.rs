@@ -111,16 +111,24 @@ impl Connection {
                     .await?;
                 end.write_body(wire::chunks(call.upload, false)).await?;
                 outcome.instance = Some(end.read_line().await?);
+                stall(call).await;
                 let read = end.read_body(call.download.size(), |bytes| outcome.bytes += bytes).await;
                 return read.map_err(|_| Failure::Incomplete);
             }
         };
+        stall(call).await;
         read_response(response, is_grpc, outcome).await.map_err(|_| Failure::Incomplete)?;
         let lacks_something = outcome.bytes != call.download.size() || (is_grpc && outcome.grpc_status.is_none());
         if outcome.is_ok() && lacks_something {
             return Err(Failure::Incomplete);
         }
         Ok(())
+    }
+}
+
+async fn stall(call: &Call) {
+    if call.is_stalled {
+        std::future::pending().await
     }
 }
 

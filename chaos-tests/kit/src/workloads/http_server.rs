@@ -31,8 +31,14 @@ pub(super) async fn serve(instance: Arc<Instance>, stream: TcpStream, peer: Sock
     let service = service_fn(|request| answer(instance.clone(), request, peer, end.clone()).boxed());
     let builder = auto::Builder::new(TokioExecutor::new());
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let mut draining = instance.is_draining.subscribe();
     tokio::select! {
         _ = &mut connection => Ending::Close,
+        () = draining.wait_for(|is_draining| *is_draining).map(drop) => {
+            connection.as_mut().graceful_shutdown();
+            let _ = connection.await;
+            Ending::Close
+        }
         Some(ending) = ended.recv() => {
             // Poll once more, so that Hyper writes the queued part of a truncated answer.
             let _ = connection.now_or_never();

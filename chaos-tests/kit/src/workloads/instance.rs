@@ -1,9 +1,12 @@
 //! The state of one test server, for any protocol: its current fault, the requests that it has received, and the logic that chooses a
 //! response.
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use http::{HeaderMap, Method};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Duration, Instant, sleep};
 use tonic::Code;
 
@@ -78,6 +81,12 @@ pub(super) struct Instance {
     /// The faults of single paths, each with its prefix. `fault` ranks above them.
     pub(super) path_faults: Mutex<Vec<(String, Fault)>>,
     pub(super) dependency: Mutex<Option<(Caller, Call)>>,
+    /// The free workers, and how long a request occupies one. `None` if there is no limit.
+    pub(super) workers: Mutex<Option<(Arc<Semaphore>, Duration)>>,
+    /// The delays of the next requests.
+    pub(super) delays: Mutex<Vec<Duration>>,
+    /// Whether the server is finishing its requests in order to stop.
+    pub(super) is_draining: watch::Sender<bool>,
     /// The requests received so far, or `None` if recording is off.
     pub(super) requests: Mutex<Option<Vec<Request>>>,
 }
@@ -106,13 +115,30 @@ impl Instance {
     /// Returns the fault that the response must show, if any. The returned fault is never a delay, because the delay has already been
     /// applied.
     pub(super) async fn work(&self, protocol: Protocol, fault: Option<Fault>) -> Option<Fault> {
-        match fault {
-            Some(Fault::Delay(delay)) => sleep(delay).await,
+        let delay = match fault {
+            Some(Fault::Delay(delay)) => Some(delay),
             Some(fault) => return Some(fault),
-            None => {}
-        }
-        let (caller, call) = self.dependency.lock().clone()?;
-        if caller.call(call).await.is_ok() {
+            None => self.delays.lock().pop(),
+        };
+        let (workers, dependency) = (self.workers.lock().clone(), self.dependency.lock().clone());
+        let depend = async move {
+            let Some((caller, call)) = dependency else { return true };
+            caller.call(call).await.is_ok()
+        };
+        let is_done = if let Some((workers, usual)) = workers {
+            let work = async move {
+                let worker = workers.acquire().await;
+                sleep(delay.unwrap_or(usual)).await;
+                drop(worker);
+                depend.await
+            };
+            // A task of its own goes on after the caller has left.
+            Handle::current().spawn(work).await.unwrap_or(false)
+        } else {
+            futures::future::OptionFuture::from(delay.map(sleep)).await;
+            depend.await
+        };
+        if is_done {
             return None;
         }
         Some(match protocol {

@@ -3,13 +3,14 @@ use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -44,6 +45,9 @@ impl Server {
             fault: Mutex::default(),
             path_faults: Mutex::default(),
             dependency: Mutex::default(),
+            delays: Mutex::default(),
+            workers: Mutex::default(),
+            is_draining: watch::Sender::default(),
             requests: Mutex::new(Some(Vec::new())),
         };
         let mut server = Self {
@@ -103,6 +107,24 @@ impl Server {
         *self.instance.dependency.lock() = Some((caller.clone(), call));
     }
 
+    /// Gives the server this many workers. Each request waits for one, and occupies it for `work`, or for its [`Fault::Delay`]. As in a server
+    /// with threads, a request keeps its place when its caller gives up.
+    pub fn limit_workers(&self, workers: usize, work: Duration) {
+        *self.instance.workers.lock() = Some((Arc::new(Semaphore::new(workers)), work));
+    }
+
+    /// Gives only the next `requests` a [`Fault::Delay`].
+    pub fn delay_next(&self, requests: usize, delay: Duration) {
+        *self.instance.delays.lock() = vec![delay; requests];
+    }
+
+    /// Stops the server as a deploy does: it closes the listener, and finishes its requests. A TCP caller must close its connection.
+    pub async fn shut_down(&mut self) {
+        self.instance.is_draining.send_replace(true);
+        self.stop().await;
+        self.instance.is_draining.send_replace(false);
+    }
+
     /// Returns all requests so far, in the order of their arrival. A request counts as soon as its headers have arrived.
     pub fn requests(&self) -> Vec<Request> {
         self.instance.requests.lock().clone().unwrap_or_default()
@@ -144,6 +166,8 @@ async fn accept(instance: Arc<Instance>, listener: TcpListener, mut stopped: one
     // Call `shutdown`, because it stops listening on all duplicates of the socket, and closing it would not. A duplicate exists if another
     // thread is spawning a child process: the child holds it until its `exec`.
     let _ = duplicate(&listener).and_then(|socket| socket.shutdown(Shutdown::Both));
+    let is_draining = *instance.is_draining.borrow();
+    while is_draining && connections.join_next().await.is_some() {}
     connections.shutdown().await;
 }
 
