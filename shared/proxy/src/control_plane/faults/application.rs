@@ -2,13 +2,14 @@
 //!
 //! Invariant: nobody connects to an application that is seen listening, because some servers block a host that connects without logging in.
 //! A missing socket alone proves nothing, because the application may be on another machine or behind NAT. So a connection confirms it.
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use serde::Serialize;
 
 use super::sockets::Listener;
 
-/// Number of consecutive checks at which connections wait and the accept queue has not shrunk, from which an application counts as hung.
+/// Number of consecutive checks at which connections wait and none was accepted, from which an application counts as hung.
 const STALLED_CHECKS: u32 = 5;
 
 /// Why an application takes no connections. The names are those of `ursa_model::proxy_faults::PortFault`.
@@ -27,6 +28,8 @@ pub(super) struct Application {
     pub(super) fault: Option<Fault>,
     /// Length of the accept queue at the last check. `None` if no listening socket was seen.
     waiting: Option<u32>,
+    /// The ids of the connections that waited at the last check.
+    queue: BTreeSet<u64>,
     stalled_checks: u32,
     /// Envoy's count of failed connections to the application.
     failures: u64,
@@ -39,6 +42,7 @@ impl Application {
             address,
             fault: None,
             waiting: None,
+            queue: BTreeSet::new(),
             stalled_checks: 0,
             failures: 0,
             has_new_failures: false,
@@ -64,7 +68,16 @@ impl Application {
         let queues = at_port().filter(|one| covers(one.address)).map(|one| one.waiting);
         let before = std::mem::replace(&mut self.waiting, queues.reduce(u32::saturating_add));
         let has_new_failures = std::mem::take(&mut self.has_new_failures);
-        let is_stalled = self.waiting.is_some_and(|now| now > 0 && now >= before.unwrap_or(0));
+        let queue = at_port().filter(|one| covers(one.address)).flat_map(|one| &one.queue);
+        let earlier = std::mem::replace(&mut self.queue, queue.copied().collect());
+        // A connection that left the list was accepted or reset. Only an accepted one also makes room in the queue.
+        let arrived = if earlier.is_subset(&self.queue) {
+            0
+        } else {
+            self.queue.difference(&earlier).count()
+        };
+        let without_accepts = before.unwrap_or(0).saturating_add(u32::try_from(arrived).unwrap_or(u32::MAX));
+        let is_stalled = self.waiting.is_some_and(|now| now > 0 && now >= without_accepts);
         self.stalled_checks = if is_stalled { self.stalled_checks.saturating_add(1) } else { 0 };
         if self.waiting.is_some() {
             self.fault = (self.stalled_checks >= STALLED_CHECKS).then_some(Fault::NotAccepting);
@@ -86,7 +99,8 @@ mod tests {
 
     fn at(address: &str, waiting: u32) -> [Listener; 1] {
         let address = address.parse().unwrap();
-        [Listener { address, waiting }]
+        let queue = (0..waiting.into()).collect();
+        [Listener { address, waiting, queue }]
     }
 
     #[test]
@@ -110,6 +124,19 @@ mod tests {
             application.check(&[])
         });
         assert_eq!(suspected, [None, Some(Fault::NotListening), None]);
+    }
+
+    #[test]
+    fn a_queue_that_moves_is_healthy_unless_its_clients_only_give_up() {
+        for (growth, fault) in [(0, None), (1, None), (2, Some(Fault::NotAccepting))] {
+            let mut application = application();
+            for check in 0..10 {
+                let [mut listener] = at("0.0.0.0:80", 2 + growth * check);
+                listener.queue = [2 * check, 2 * check + 1].map(u64::from).into();
+                application.check(&[listener]);
+            }
+            assert_eq!(application.fault, fault, "two connections arrive, and the queue grows by {growth}");
+        }
     }
 
     #[test]

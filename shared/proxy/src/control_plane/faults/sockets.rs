@@ -2,6 +2,7 @@
 //! but reading it makes the kernel go through all connections.
 //!
 //! Source: `man 7 sock_diag`, and Linux, `include/uapi/linux/inet_diag.h`.
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,6 +12,8 @@ const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
 const TCPF_LISTEN: u32 = 1 << 10;
+/// `TCPF_ESTABLISHED | TCPF_CLOSE_WAIT`: the states of a connection in an accept queue.
+const TCPF_QUEUED: u32 = 1 << 1 | 1 << 8;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// `NLM_F_REQUEST | NLM_F_DUMP`.
 const DUMP: u16 = 0x301;
@@ -22,20 +25,48 @@ const REQUEST: u8 = 72;
 const BUFFER: usize = 32 * 1024;
 
 /// A listening socket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Listener {
     pub(super) address: SocketAddr,
     /// Number of connections that wait for `accept`.
     pub(super) waiting: u32,
+    /// The kernel's ids of those connections. A connection that its client has reset stays in the queue, but has no id.
+    pub(super) queue: BTreeSet<u64>,
+}
+
+/// A socket in the kernel's answer.
+struct Socket {
+    address: SocketAddr,
+    /// For a listener, the length of its accept queue.
+    waiting: u32,
+    id: u64,
+    /// A connection gets an inode when it is accepted.
+    has_inode: bool,
 }
 
 /// Returns all listening TCP sockets. It does not block, because the kernel produces the answer during the system calls.
 pub(super) fn listeners() -> io::Result<Vec<Listener>> {
+    let mut by_port = BTreeMap::new();
+    let with_queue = |Socket { address, waiting, .. }| {
+        // This dump makes the kernel go through all connections, so it is made only for a port at which some wait.
+        if let (1.., Entry::Vacant(entry)) = (waiting, by_port.entry(address.port())) {
+            entry.insert(dump(TCPF_QUEUED, address.port())?);
+        }
+        let is_queued = |one: &&Socket| !one.has_inode && (address.ip().is_unspecified() || one.address == address);
+        let queue = by_port.get(&address.port()).into_iter().flatten().filter(is_queued);
+        let queue = queue.map(|one| one.id).collect();
+        Ok(Listener { address, waiting, queue })
+    };
+    dump(TCPF_LISTEN, 0)?.into_iter().map(with_queue).collect()
+}
+
+/// Returns the sockets in these `states` that have this local port. The port 0 stands for all.
+fn dump(states: u32, port: u16) -> io::Result<Vec<Socket>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(netlink::SOCK_DIAG))?;
     let (mut found, mut buffer) = (Vec::new(), vec![0; BUFFER]);
     for family in [AF_INET, AF_INET6] {
-        send(&socket, &request(family), SendFlags::empty())?;
+        send(&socket, &request(family, states, port), SendFlags::empty())?;
         let mut is_done = false;
         while !is_done {
             let (length, _) = recv(&socket, &mut buffer[..], RecvFlags::empty())?;
@@ -46,13 +77,14 @@ pub(super) fn listeners() -> io::Result<Vec<Listener>> {
     Ok(found)
 }
 
-fn request(family: u8) -> Vec<u8> {
+fn request(family: u8, states: u32, port: u16) -> Vec<u8> {
     let mut request = Vec::from(u32::from(REQUEST).to_ne_bytes());
     request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     request.extend(DUMP.to_ne_bytes());
     request.resize(HEADER, 0);
     request.extend([family, IPPROTO_TCP, 0, 0]);
-    request.extend(TCPF_LISTEN.to_ne_bytes());
+    request.extend(states.to_ne_bytes());
+    request.extend(port.to_be_bytes());
     request.resize(REQUEST.into(), 0);
     request
 }
@@ -62,7 +94,7 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
 }
 
 /// Adds the sockets in one datagram to `found`, and returns whether the dump is complete. Returns `None` if the kernel reports an error.
-fn parse(mut messages: &[u8], found: &mut Vec<Listener>) -> Option<bool> {
+fn parse(mut messages: &[u8], found: &mut Vec<Socket>) -> Option<bool> {
     loop {
         let length = usize::try_from(u32::from_ne_bytes(field(messages, 0)?)).ok()?;
         let body = messages.get(HEADER..length)?;
@@ -70,14 +102,16 @@ fn parse(mut messages: &[u8], found: &mut Vec<Listener>) -> Option<bool> {
             // `NLMSG_DONE` and `NLMSG_ERROR` both begin with an error number.
             return (i32::from_ne_bytes(field(body, 0)?) == 0).then_some(true);
         }
-        // The offsets are those of `idiag_src`, `idiag_sport` and `idiag_rqueue` in `inet_diag_msg`.
+        // The offsets are those of `idiag_src`, `idiag_sport`, `idiag_rqueue`, `idiag_cookie` and `idiag_inode` in `inet_diag_msg`.
         let ip = match *body.first()? {
             AF_INET => IpAddr::from(field::<4>(body, 8)?),
             _ => IpAddr::from(field::<16>(body, 8)?).to_canonical(),
         };
-        found.push(Listener {
+        found.push(Socket {
             address: SocketAddr::new(ip, u16::from_be_bytes(field(body, 4)?)),
             waiting: u32::from_ne_bytes(field(body, 56)?),
+            id: u64::from_ne_bytes(field(body, 44)?),
+            has_inode: field(body, 68)? != [0; 4],
         });
         messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
         if messages.is_empty() {
@@ -103,11 +137,12 @@ mod tests {
                 .unwrap()
                 .iter()
                 .find(|one| one.address == address)
-                .map(|one| one.waiting)
+                .map(|one| (one.waiting, one.queue.len()))
         };
-        assert_eq!(waiting(), Some(0));
+        assert_eq!(waiting(), Some((0, 0)));
+        let _accepted = (TcpStream::connect(address).unwrap(), listener.accept().unwrap());
         let _client = TcpStream::connect(address).unwrap();
-        wait::until("one connection waits", async || waiting() == Some(1)).await;
+        wait::until("one connection waits", async || waiting() == Some((1, 1))).await;
         drop(listener);
         assert_eq!(waiting(), None);
     }
