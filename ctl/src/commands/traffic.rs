@@ -332,10 +332,10 @@ fn rate(figures: &Figures) -> String {
 }
 
 /// The headings of [`figures`].
-pub(super) const FIGURES: [&str; 7] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "WHY"];
+pub(super) const FIGURES: [&str; 8] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "RETRIES", "WHY"];
 
 /// Formats the statistics of one caller-service pair, or of one time interval, as table cells.
-pub(super) fn figures(of: &Figures) -> [Cell; 7] {
+pub(super) fn figures(of: &Figures) -> [Cell; 8] {
     let share = |share: f64| match share >= RED_SHARE {
         true => Cell::from(percent(share)).colour(Colour::Red),
         false => Cell::from(percent(share)),
@@ -352,6 +352,7 @@ pub(super) fn figures(of: &Figures) -> [Cell; 7] {
         p50,
         p95,
         p99,
+        if of.retries > 0 { of.retries.to_string() } else { String::new() }.into(),
         of.why().into(),
     ]
 }
@@ -417,7 +418,7 @@ mod tests {
     fn the_worst_is_told_in_words_before_the_table() {
         let picture = json!({"seconds": 60, "total": {"callsPerSecond": 12.4, "failedShare": 0.0004}, "edgeCount": 3, "edges": [{
             "mesh": "m", "from": {"zone": "east", "workload": "shop"}, "to": {"type": "MeshService", "name": "payments", "port": "http", "zone": "west"},
-            "callsPerSecond": 8.25, "failedShare": 0.31, "latency": {"p50": 0.0, "p95": 12.0, "p99": 50.0}, "causes": {"timeouts": 7}}]});
+            "callsPerSecond": 8.25, "failedShare": 0.31, "retries": 41, "latency": {"p50": 0.0, "p95": 12.0, "p99": 50.0}, "causes": {"timeouts": 7}}]});
         let earlier = json!({"mesh": "m", "service": {"type": "MeshService", "name": "payments", "zone": "west"}, "what": "failed", "certain": true,
             "share": 0.31, "usualShare": 0.02, "callers": [], "callerCount": 0, "callsPerSecond": 1.0, "since": "2026-01-31T14:02:11Z",
             "cause": {"revision": 840, "after": 839, "score": 1.0, "touched": 1, "worse": 1}});
@@ -438,6 +439,6 @@ mod tests {
         }
         let row = shown.lines().find(|line| line.starts_with("shop in east")).unwrap_or_default();
         let words: Vec<&str> = row.split_whitespace().skip(3).collect();
-        assert_eq!(words.join(" "), "payments:http in west 8.2 31% 0% <1ms 12ms 50ms 7 timed out");
+        assert_eq!(words.join(" "), "payments:http in west 8.2 31% 0% <1ms 12ms 50ms 41 7 timed out");
     }
 }

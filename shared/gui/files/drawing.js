@@ -61,12 +61,13 @@ function Node({ node, box: { x, y, width, height }, letters, isCentre }) {
 const Line = ({ arrow: { kind, callsPerSecond, isOpaque, isCheck }, line }) => html`<path class="arrow ${kind}" d=${line.path} marker-end="url(#head-${kind})"
   stroke-dasharray=${isOpaque ? '7 4' : isCheck ? '2 3' : undefined} stroke-width=${Math.min(4, 1.2 + Math.log10(1 + callsPerSecond)).toFixed(1)} />`;
 
-/** Shows the rate, the way and the errors of an arrow. The label of a bad arrow links to the page Why. */
-function Label({ arrow: { kind, callsPerSecond, open, failedShare, refusedShare, worst, way, isCheck }, line: { x, y } }) {
+/** Shows the rate, the way, the retries and the errors of an arrow. The label of a bad arrow links to the page Why. */
+function Label({ arrow: { kind, callsPerSecond, open, failedShare, refusedShare, retryShare, worst, way, isCheck }, line: { x, y } }) {
   const errors = kind === 'fair' || !failedShare ? refusedShare > 0 && `${share(refusedShare)} refused` : `${share(failedShare)} fail`;
+  const retries = retryShare >= 0.01 && `+${share(retryShare)} retries`;
   // If there are open connections but no new calls, show the number of connections.
   const amount = !callsPerSecond && open ? `${count(open)} open` : `${rate(callsPerSecond)}/s`;
-  const lines = [[isCheck ? 'asks' : amount], [way, 'way'], [errors, 'errors']].filter(([words]) => words);
+  const lines = [[isCheck ? 'asks' : amount], [way, 'way'], [retries, 'way'], [errors, 'errors']].filter(([words]) => words);
   const [width, height] = [6 + Math.max(...lines.map(([words, type]) => words.length * (type === 'way' ? 6 : 6.8))), 3 + 13 * lines.length];
   const text = html`<rect x=${x - width / 2} y=${y - height / 2} width=${width} height=${height} rx="5" />
     ${lines.map(([words, type], at) => html`<text class=${type} x=${x} y=${y - height / 2 + 12 + 13 * at}>${words}</text>`)}`;

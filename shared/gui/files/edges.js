@@ -18,7 +18,8 @@ const time = (quantile) => ({ latency, connectTime }) => `${milliseconds(latency
 
 /** Columns with the figures of an edge, a service or two zones. */
 export const FIGURES = [
-  ['Calls/s', ({ callsPerSecond }) => rate(callsPerSecond), 'number'],
+  ['Calls/s', ({ callsPerSecond, calls, retries }) => html`${rate(callsPerSecond)}${calls > 0 && retries / calls >= 0.01
+    && html`<br /><small class="quiet">+${share(retries / calls)} retries</small>`}`, 'number'],
   ['Failed', (figures) => html`<${Share} value=${figures.failedShare} kind="much" of=${figures} />`, 'number'],
   ['Refused', (figures) => html`<${Share} value=${figures.refusedShare} kind="some" of=${figures} />`, 'number'],
   ['p50 ms', time('p50'), 'number wide'],

@@ -21,13 +21,13 @@ function ownersOf(nodes) {
 /** Sums the edges between two nodes. There is one edge for each port and each calling workload. */
 function arrowOf(id, parts) {
   const edges = parts.map(({ edge }) => edge);
-  const sum = (field) => edges.reduce((all, edge) => all + edge[field], 0);
+  const sum = (field) => edges.reduce((all, edge) => all + (edge[field] ?? 0), 0);
   const calls = sum('calls');
-  const [failedShare, refusedShare] = ['failed', 'refused'].map((field) => (calls ? sum(field) / calls : 0));
+  const [failedShare, refusedShare, retryShare] = ['failed', 'refused', 'retries'].map((field) => (calls ? sum(field) / calls : 0));
   const worst = edges.reduce((a, b) => (b.failed + b.refused > a.failed + a.refused ? b : a));
   const kind = failedShare >= MANY ? 'bad' : refusedShare >= MANY ? 'fair' : '';
   const [{ from, to }] = parts;
-  return { id, from, to, edges, worst, open: sum('open'), callsPerSecond: sum('callsPerSecond'), failedShare, refusedShare, kind };
+  return { id, from, to, edges, worst, open: sum('open'), callsPerSecond: sum('callsPerSecond'), failedShare, refusedShare, retryShare, kind };
 }
 
 /** Builds one arrow for each pair of nodes. Each of `parts` has an `edge`, and the ids `from` and `to`. */

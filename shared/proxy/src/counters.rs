@@ -20,7 +20,7 @@ const QUESTIONS: [(&str, &str); 2] = [
     (
         "type=Counters",
         concat!(
-            r"^ursa_|^cluster\.kri_.+\.(upstream_rq_(completed|4xx|5xx|timeout|rx_reset|(pending|active)_overflow)|",
+            r"^ursa_|^cluster\.kri_.+\.(upstream_rq_(completed|4xx|5xx|timeout|retry|rx_reset|(pending|active)_overflow)|",
             r"upstream_cx_(total|destroy|destroy_local|overflow|connect_fail|none_healthy|tx_bytes_total|rx_bytes_total)|",
             r"ssl\.(connection_error|fail_verify_error|fail_verify_san))$",
         ),
@@ -241,6 +241,7 @@ impl Reading {
             "upstream_rq_4xx" => &mut counts.status_4xx,
             "upstream_rq_5xx" => &mut counts.status_5xx,
             "upstream_rq_timeout" => &mut counts.timeouts,
+            "upstream_rq_retry" => &mut counts.retries,
             "upstream_rq_rx_reset" => &mut counts.resets,
             "upstream_rq_pending_overflow" | "upstream_rq_active_overflow" | "upstream_cx_overflow" => &mut counts.overflows,
             "upstream_cx_total" => &mut counts.connections,

@@ -81,6 +81,9 @@ pub struct Counts {
     /// TLS handshakes that failed. `ssl.connection_error`, `ssl.fail_verify_error`, `ssl.fail_verify_san`.
     #[serde(skip_serializing_if = "is_zero")]
     pub tls_failures: u64,
+    /// Further attempts of requests and of TCP connections. `upstream_rq_retry`.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub retries: u64,
     /// Number of failures for each instance, by its address, or by its id if it is in another zone. The history does not keep these numbers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub instances: BTreeMap<String, u64>,
@@ -129,7 +132,10 @@ impl Counts {
     }
 
     pub fn is_empty(&self) -> bool {
-        let mut numbers = self.numbers().into_iter().chain([self.inconclusive, self.tls_failures]);
+        let mut numbers = self
+            .numbers()
+            .into_iter()
+            .chain([self.inconclusive, self.tls_failures, self.retries]);
         numbers.all(|number| number == 0)
             && self.latency.is_empty()
             && self.zones.is_empty()
@@ -146,6 +152,7 @@ impl Counts {
         self.classified = self.classified.saturating_add(other.classified);
         self.inconclusive = self.inconclusive.saturating_add(other.inconclusive);
         self.tls_failures = self.tls_failures.saturating_add(other.tls_failures);
+        self.retries = self.retries.saturating_add(other.retries);
         other.reasons.iter().for_each(|(reason, calls)| self.add_reason(*reason, *calls));
         other.instances.iter().for_each(|(host, calls)| self.add_instance(host, *calls));
         other.hosts.iter().for_each(|host| host.add_to(&mut self.hosts));
@@ -220,6 +227,7 @@ impl Counts {
             for (number, then) in since.numbers_mut().into_iter().zip(before.numbers()) {
                 *number = number.checked_sub(then).unwrap_or(*number);
             }
+            since.retries = self.retries.checked_sub(before.retries).unwrap_or(self.retries);
             since.tls_failures = self.tls_failures.checked_sub(before.tls_failures).unwrap_or(self.tls_failures);
         }
         // Envoy merges histograms later than it updates counters, so a histogram may reset on its own.

@@ -169,9 +169,10 @@ impl Sums {
         });
         let hosts = Vec::from_iter(self.0.values().map(|(counts, _)| &counts.hosts));
         let lists = (records.collect::<Vec<_>>(), outcomes.collect::<Vec<_>>());
-        let plain = match hosts.iter().all(|hosts| hosts.is_empty()) {
+        let retries = Vec::from_iter(self.0.values().map(|(counts, _)| counts.retries));
+        let plain = match hosts.iter().all(|hosts| hosts.is_empty()) && retries.iter().all(|retries| *retries == 0) {
             true => postcard::to_stdvec(&lists),
-            false => postcard::to_stdvec(&(lists, hosts)),
+            false => postcard::to_stdvec(&(lists, hosts, retries)),
         };
         let plain = plain.expect("texts and numbers can always be written");
         [&[FORMAT][..], &lz4_flex::compress_prepend_size(&plain)].concat()
@@ -185,7 +186,9 @@ pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
     let (records, rest): (Vec<Record<'_>>, _) = postcard::take_from_bytes(&plain).ok()?;
     let (outcomes, rest): (Vec<OutcomeRecord>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
     let mut outcomes = outcomes.into_iter();
-    let mut hosts = postcard::from_bytes::<Vec<Vec<Host>>>(rest).unwrap_or_default().into_iter();
+    let (hosts, rest): (Vec<Vec<Host>>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
+    let mut hosts = hosts.into_iter();
+    let mut retries = postcard::from_bytes::<Vec<u64>>(rest).unwrap_or_default().into_iter();
     let flow = |record: Record<'_>| {
         let outcomes = outcomes.next().unwrap_or_default();
         let [mesh, from_zone, from_namespace, workload, kind, zone, namespace, name, port] = record.names.map(str::to_owned);
@@ -196,6 +199,7 @@ pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
             inconclusive: outcomes.inconclusive,
             tls_failures: outcomes.tls_failures,
             reasons: outcomes.reasons,
+            retries: retries.next().unwrap_or_default(),
             hosts: hosts.next().unwrap_or_default(),
             ..Counts::default()
         };
@@ -332,6 +336,14 @@ mod tests {
         flow.edge.to.name = service.to_owned();
         flow.counts.requests = requests;
         flow
+    }
+
+    #[test]
+    fn retries_are_stored() {
+        let (mut sums, mut retried) = (Sums::default(), flow("shop", 5));
+        retried.counts.retries = 3;
+        sums.add(retried.clone());
+        assert_eq!(decode(&sums.encode()), Some(vec![retried]));
     }
 
     /// A release must read what earlier releases wrote, so these bytes must never change.

@@ -201,6 +201,8 @@ pub struct Figures {
     /// Calls that got status 400 to 499, or a gRPC status that blames the caller.
     pub refused: u64,
     pub refused_share: f64,
+    /// Further attempts that the callers' proxies made. They are not part of `calls`.
+    pub retries: u64,
     /// Failed and refused calls by their reason, the most frequent first. Empty for proxies that count no outcomes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<ReasonCount>,
@@ -264,6 +266,7 @@ impl Figures {
             failed_share: ratio(failed, calls),
             refused,
             refused_share: ratio(refused, calls),
+            retries: counts.retries,
             reasons: reason::ranked(&counts.reasons),
             causes: Causes {
                 timeouts: counts.timeouts,
