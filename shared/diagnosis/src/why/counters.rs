@@ -79,6 +79,9 @@ const AT_CALLED: [Counter; 3] = [
 /// <https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/ext_authz_filter#statistics>.
 const AUTHORIZATION_ERRORS: &str = "ext_authz.error";
 
+/// The counter of responses that the called Envoy refused, and replaced by 502.
+const INVALID_RESPONSES: &str = ".upstream_cx_protocol_error";
+
 /// Envoy's response to `/stats?format=json`. Histograms have no `name`.
 #[derive(Deserialize)]
 struct Statistics {
@@ -111,12 +114,25 @@ impl Reading {
         Ok(Self(counted.filter(|(_, value)| *value > 0).collect()))
     }
 
-    /// Returns by how much each counter has grown since an earlier reading. The gauges of limits keep their values.
+    /// Returns by how much each counter has grown since an earlier reading. The gauges of limits keep their values. So does
+    /// the count of invalid responses, because they may be too rare to grow in that time.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
-        let before = |name: &str| if limits::is_gauge(name) { 0 } else { earlier.get(name) };
+        let before = |name: &str| {
+            if limits::is_gauge(name) || name.ends_with(INVALID_RESPONSES) {
+                0
+            } else {
+                earlier.get(name)
+            }
+        };
         let growth = |(name, value): (&String, &u64)| (name.clone(), value.saturating_sub(before(name)));
         Self(self.0.iter().map(growth).filter(|(_, growth)| *growth > 0).collect())
+    }
+
+    /// Returns the reading of a proxy whose counters have not grown.
+    #[must_use]
+    pub fn unchanged(&self) -> Self {
+        self.since(self)
     }
 
     /// Whether an inbound has counted anything that [`refusals`] would report.
@@ -148,7 +164,7 @@ pub fn refusals(ends: &CallEndpoints, minute: &Counts, caller: &Answered, called
     let unknown = |proxy: &str, why: &str| Finding::unchecked(Step::Refusals, format!("It is not known what {proxy} refused: {why}"), "");
     let mut found = Vec::new();
     match (ends.called.as_ref(), called) {
-        (Some(end), Some(Ok(growth))) => found.extend(of_called(end, growth)),
+        (Some(end), Some(Ok(growth))) => found.extend(invalid_responses(end, growth, minute).into_iter().chain(of_called(end, growth))),
         (Some(end), Some(Err(why))) => found.push(unknown(end.proxy.display_name(), why)),
         _ => {}
     }
@@ -178,6 +194,18 @@ fn growth_limit(counter: &str, minute: &Counts) -> u64 {
         _ if counter.starts_with("ssl.") => minute.tls_failures,
         _ => minute.calls_with(|reason| reason == Reason::Unreachable),
     }
+}
+
+/// Says that the called sidecar refuses its application's responses, if the caller's calls of the last `minute` confirm it.
+fn invalid_responses(end: &CalledEnd, reading: &Reading, minute: &Counts) -> Option<Finding> {
+    let total = reading.get(&format!("cluster.{}{INVALID_RESPONSES}", end.inbound));
+    let count = Some(total.min(minute.calls_with(|reason| reason == Reason::Status(502)))).filter(|count| *count > 0)?;
+    let name = end.proxy.display_name();
+    let message =
+        format!("The sidecar of {name} answered 502 because its application sent invalid HTTP: up to {count} times in the last minute");
+    let advice = "The application's log may show success. Call it directly with `curl -i`, and look for `Transfer-Encoding` twice or in a 204, \
+                  or for more than 60 KiB of headers. Or give the port the protocol `tcp`";
+    Some(Finding::warning(Step::Refusals, message, advice))
 }
 
 fn of_called(end: &CalledEnd, growth: &Reading) -> Vec<Finding> {

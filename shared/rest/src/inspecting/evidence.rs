@@ -130,7 +130,7 @@ pub(super) async fn growth(backend: &dyn Backend, called: &CalledEnd, is_found: 
             return Ok(growth);
         }
     }
-    Ok(Reading::default())
+    Ok(first.unchanged())
 }
 
 pub(super) async fn statistics(backend: &dyn Backend, proxy: &Resource) -> Answered {

@@ -169,3 +169,19 @@ fn the_faults_that_a_sidecar_reports_are_named() {
     assert!(why.steps.iter().any(|step| step.message.contains(refused)), "{why:?}");
     assert!(check.contains(refused) && !check.contains("are offline"), "{check}");
 }
+
+#[test]
+fn invalid_responses_are_named_while_callers_get_502() {
+    let ends = Mesh::new().why("frontend", "backend").ends.unwrap();
+    let called = reading("cluster.self_inbound_dp_http.upstream_cx_protocol_error", 30).unchanged();
+    let found = |status| {
+        messages(
+            &ends,
+            &counts(9, 3, Reason::Status(status)),
+            &Ok(Reading::default()),
+            called.clone(),
+        )
+    };
+    assert!(found(502)[0].1.contains("invalid HTTP: up to 3 times"));
+    assert_eq!(found(500), [], "the counter is old");
+}
