@@ -4,10 +4,11 @@
 use serde_json::{Value, json};
 use ursa_model::{Kind, Resource};
 
-/// The value of `http.retryOn` in a new mesh's MeshRetry. It has Kuma's retry conditions, limited to the idempotent methods (RFC 9110,
-/// 9.2.2). Kuma and earlier Ursa versions accept these values too. `ursactl check` prints the same list.
+/// The value of `http.retryOn` in a new mesh's MeshRetry: failed and broken connections, for the idempotent methods (RFC 9110, 9.2.2). It
+/// names no status, because retries of answers multiply along a chain of services. Kuma and earlier Ursa versions accept these values too.
+/// `ursactl check` prints the same list. A mesh of 0.4 or 0.5 has `GatewayError` in place of `Reset`.
 pub const HTTP_RETRY_ON: [&str; 9] = [
-    "GatewayError",
+    "Reset",
     "ConnectFailure",
     "RefusedStream",
     "HttpMethodGet",

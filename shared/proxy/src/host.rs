@@ -29,9 +29,22 @@ pub fn system_ca_path() -> Option<&'static Path> {
     CA_BUNDLES.iter().map(Path::new).find(|path| path.is_file())
 }
 
-/// Returns this process's memory limit in bytes, or 0 if there is none. Envoy's overload manager uses it.
+/// Returns the memory that Envoy may use, in bytes: the limit of its cgroup, or else a share of the machine's memory. It is 0 if neither
+/// is known.
 pub fn memory_limit() -> u64 {
-    limits(MEMORY).min().unwrap_or(0)
+    let of_machine = || share_of_machine(&std::fs::read_to_string("/proc/meminfo").ok()?);
+    limits(MEMORY).min().or_else(of_machine).unwrap_or(0)
+}
+
+/// Returns half of the memory in `/proc/meminfo`, because the application needs some too. A small machine gives up to 1 GiB.
+fn share_of_machine(meminfo: &str) -> Option<u64> {
+    let total = parse_limit(meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?).saturating_mul(1024);
+    Some((total / 2).max(total.min(1 << 30)))
+}
+
+/// Returns the hard limit of open files, to which Envoy raises its own limit. It is 0 if there is none.
+pub fn open_file_limit() -> u64 {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum.unwrap_or(0)
 }
 
 /// Returns the number of worker threads for a sidecar: its CPU limit, or two without a limit. Each worker costs memory and has its own connections.
@@ -96,6 +109,8 @@ mod tests {
         assert_eq!(parse_limit("max\n"), 0);
         assert_eq!(parse_limit("9223372036854771712\n"), 0);
         assert_eq!(parse_limit(""), 0);
+        let share = |kib: u64| share_of_machine(&format!("MemTotal:  {kib} kB\nMemFree: 1 kB\n")).unwrap() >> 20;
+        assert_eq!([512 << 10, 1536 << 10, 8 << 20].map(share), [512, 1024, 4096]);
     }
 
     #[test]

@@ -44,6 +44,7 @@ use super::{
 
 pub(super) mod drain;
 mod remote;
+pub(super) mod reserve;
 
 /// Tag with the protocol of an inbound.
 const PROTOCOL: &str = "kuma.io/protocol";
@@ -83,6 +84,8 @@ pub struct SharedEndpoints(Mutex<HashMap<(Kri, Reach), Arc<CachedEndpoints>>>);
 pub(super) struct CachedEndpoints {
     basis: Basis,
     pub(super) endpoints: Shared<Endpoints>,
+    /// The sick instances of this zone that `endpoints` leaves out.
+    pub(super) sick: Vec<Endpoint>,
     pub(super) unusable: drain::Unusable,
     pub(super) warnings: Vec<String>,
 }
@@ -218,12 +221,16 @@ struct Instances {
 }
 
 impl Instances {
-    /// Returns the best instances. Stopped ones are kept if nobody else can take the calls, so that a service works as soon as its
+    /// Returns the best instances, and the others. Stopped ones are the best if nobody else can take the calls, so that a service works as soon as its
     /// application is back, even while the control plane is down.
-    fn best(self, has_other_zone: bool) -> Groups {
+    fn best(self, has_other_zone: bool) -> (Groups, Vec<Endpoint>) {
         let stopped = (!has_other_zone).then_some(self.stopped);
         let mut all = [self.healthy, self.disconnected].into_iter().chain(stopped);
-        all.find(|groups| !groups.is_empty()).unwrap_or_default()
+        let best = all.find(|groups| !groups.is_empty()).unwrap_or_default();
+        // Two Dataplanes can have one address, as when a machine joins again under a new name.
+        let mut others = BTreeMap::from_iter(all.flat_map(Groups::into_values).flatten());
+        others.retain(|key, _| !best.values().any(|hosts| hosts.contains_key(key)));
+        (best, others.into_values().collect())
     }
 }
 
@@ -258,7 +265,8 @@ impl CachedEndpoints {
                 _ => {}
             }
         }
-        groups.append(&mut instances.best(remote.is_usable()));
+        let (mut best, sick) = instances.best(remote.is_usable());
+        groups.append(&mut best);
         remote.merge_into(&mut groups);
         let last_resorts = groups.range((SILENT_PRIORITY, String::new())..);
         let unusable = last_resorts.flat_map(|((_, zone), hosts)| hosts.values().map(|host| (zone.clone(), host.socket.clone())));
@@ -280,6 +288,7 @@ impl CachedEndpoints {
         Self {
             basis,
             endpoints: endpoints.into(),
+            sick,
             unusable,
             warnings,
         }

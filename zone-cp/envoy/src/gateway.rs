@@ -141,6 +141,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
             direction: Direction::Inbound,
             tls_inspector: !is_plain,
             crosses_zones: builder.has_edge_socket_options,
+            has_short_queue: false,
             logs_outside: false,
             first_bytes: None,
             pipe: None,

@@ -76,7 +76,8 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     let to_application = builder.redirected.to_application(application.ip);
     let mut made = made(builder.matched, &section, HttpProtocol::parse(inbound.protocol()), tls, application);
     made.cluster.source = to_application;
-    made.cluster.leg = HttpProtocol::parse(inbound.protocol()).map(|_| Leg::ToApplication);
+    made.cluster.leg = Some(Leg::ToApplication);
+    crate::capacity::fit_application(builder.capacity, dataplane.spec.networking.inbound.len(), &mut made.cluster);
     guard::protect(builder, &section, Entrance::Inbound(inbound), &mut made);
     let tls_inspector = made.is_open || asks_for_sni(&made);
     let routes = made.take_routes();
@@ -90,6 +91,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
         direction: Direction::Inbound,
         tls_inspector,
         crosses_zones: true,
+        has_short_queue: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

@@ -23,6 +23,7 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::{Generator, quotas};
 
+mod capacity;
 mod encode;
 mod encoder;
 mod endpoints;
@@ -172,6 +173,7 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
         has_system_endpoints: false,
         ports: None,
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
+        capacity: stream.and_then(|stream| stream.capacity),
         has_socket_options: stream.is_some_and(|stream| stream.has_socket_options),
         has_edge_socket_options: stream.is_some_and(|stream| stream.has_edge_socket_options),
         delays_tcp_routes: stream.is_some_and(|stream| stream.delays_tcp_routes),
@@ -237,6 +239,8 @@ struct Builder<'a> {
     redirected: Redirected,
     /// How calls to virtual IPs reach Envoy. It is `None` if the proxy has no outbounds at virtual IPs.
     outbounds: Option<Source>,
+    /// The memory and open files with which the proxy's Envoy started.
+    capacity: Option<ursa_zone_world::proxy::Capacity>,
     /// Whether the proxy's listeners may get socket options.
     has_socket_options: bool,
     /// Whether the listeners of a gateway or an egress get socket options too.
@@ -313,6 +317,9 @@ impl Builder<'_> {
     fn listen(&mut self, name: &str, mut listener: Listener) -> bool {
         listener.crosses_zones &= self.has_socket_options;
         self.decide_at_handshake(name, &mut listener);
+        if let Some(capacity) = self.capacity {
+            capacity::fit_listener(capacity, &mut listener);
+        }
         if self.plan.listeners.contains_key(name) {
             self.plan.warn(format!("{name} is left out: another listener has this name"));
             return false;

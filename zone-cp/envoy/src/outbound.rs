@@ -131,6 +131,7 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
         direction: Direction::Outbound,
         tls_inspector: false,
         crosses_zones: false,
+        has_short_queue: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,
@@ -299,9 +300,11 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
     };
     cross_zone::set_defaults(builder.mesh, backend, &mut cluster);
     policy::cluster(builder.matched, backend, &mut cluster);
-    own_zone::set_defaults(builder.matched, backend, &mut cluster);
+    own_zone::set_pings(&mut cluster);
     cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
     of_service::adapt(backend, &mut cluster);
+    cluster.breaker.budget = policy::retry::budget::of_cluster(builder.matched, backend, !builder.lacks_route_filters);
+    let has_reserve = policy::ejection::set_default(builder.matched, backend, &mut cluster);
     let reach = match reach {
         Reach::Tls if cluster.balancer.as_ref().is_some_and(Balancer::hashes) => Reach::Hashed,
         other => other,
@@ -311,5 +314,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
     }
     let order = Order::of(builder.matched, backend, &builder.dataplane.resource, &builder.mesh.zone);
     builder.plan.clusters.insert(name.clone(), cluster);
-    builder.eds_clusters.push(Arc::new(EdsCluster::new(name, backend, reach, order)));
+    builder
+        .eds_clusters
+        .push(Arc::new(EdsCluster::new(name, backend, reach, order, has_reserve)));
 }

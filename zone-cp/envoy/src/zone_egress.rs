@@ -103,6 +103,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
         direction: Direction::Unspecified,
         tls_inspector: true,
         crosses_zones: builder.has_edge_socket_options,
+        has_short_queue: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

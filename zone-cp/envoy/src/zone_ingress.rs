@@ -167,6 +167,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
         direction: Direction::Unspecified,
         tls_inspector: true,
         crosses_zones: true,
+        has_short_queue: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

@@ -55,13 +55,32 @@ fn a_sick_instance_gets_calls_only_if_nobody_better_is_left() {
     ] {
         let plan = zone(faults).plan("frontend-1");
         let called = |cluster: &str| -> String {
-            let hosts = plan.endpoints[cluster].groups.iter().flat_map(|group| &group.endpoints);
+            let hosts = plan.endpoints[cluster].groups[..1].iter().flat_map(|group| &group.endpoints);
             hosts
                 .filter_map(|host| host.socket.ip.to_string().strip_prefix("10.0.0.").map(str::to_owned))
                 .collect()
         };
         assert_eq!([BACKEND_EAST, ALL_ZONES].map(called), [alone, with_other_zone], "{faults:?}");
     }
+}
+
+#[test]
+fn a_sick_instance_is_a_reserve_only_for_callers_that_retry() {
+    let mut zone = zone([STOPPED, WELL]);
+    for (kind, name, spec) in ursa_policy::defaults::initial_policies("default", &[]) {
+        zone.put_policy(kind, &name, spec);
+    }
+    let plan = zone.plan("frontend-1");
+    let reserve = plan.endpoints[BACKEND_EAST].groups[1].endpoints.iter();
+    let reserve = Vec::from_iter(reserve.map(|host| host.socket.ip.to_string()));
+    assert_eq!(
+        reserve,
+        ["10.0.0.1", "10.0.0.2"],
+        "an ejection must not leave only the stopped instance"
+    );
+    let off = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"numRetries": 0}}}]});
+    zone.put_policy(Kind::MeshRetry, "a", off);
+    assert_eq!(zone.plan("frontend-1").endpoints[BACKEND_EAST].groups.len(), 1);
 }
 
 #[test]

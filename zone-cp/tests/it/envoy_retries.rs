@@ -24,6 +24,7 @@ use ursa_model::{Kind, labels};
 use ursa_policy::defaults::initial_policies;
 use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::Encoder;
+use ursa_zone_world::proxy::{Capacity, NewStream};
 
 use crate::{
     ads::Ads,
@@ -33,6 +34,7 @@ use crate::{
 };
 
 const UNDELIVERED: &str = "x-ursa-undelivered";
+const BROKEN: &str = "x-ursa-broken";
 const DEFAULT_RETRY: &str = "mesh-retry-all-default";
 /// A pseudo method name. The test sends it as a POST with the gRPC content type.
 const GRPC: &str = "gRPC";
@@ -57,7 +59,7 @@ async fn application(address: String, received: Received) {
             let response = match head.uri.path().split('/').nth(1).unwrap() {
                 "reset" => return Err("the application resets the request"),
                 // An application that is itself a proxy may copy the `UNDELIVERED` header from an upstream response into its own response.
-                "relayed" => Response::builder().status(503).header(UNDELIVERED, "true"),
+                "relayed" => Response::builder().status(503).header(UNDELIVERED, "true").header(BROKEN, "true"),
                 "unavailable" => grpc("14"),
                 "ok" => grpc("0"),
                 status => Response::builder().status(status),
@@ -190,6 +192,16 @@ impl TwoZones {
     async fn push(&mut self) {
         for ((zone, proxy), envoy) in &self.envoys {
             let ((zone, ads), node) = (&mut self.zones[*zone], format!("default.{proxy}"));
+            if proxy.starts_with("backend") {
+                let capacity = Some(Capacity::default());
+                zone.connect_as(
+                    proxy,
+                    NewStream {
+                        capacity,
+                        ..NewStream::default()
+                    },
+                );
+            }
             let snapshot = zone.snapshot(proxy, &Encoder::default());
             assert_eq!(snapshot.warnings, Vec::<String>::new());
             ads.serve(&node, snapshot);
@@ -224,7 +236,9 @@ impl TwoZones {
         let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
         tokio::spawn(connection);
         let response = sender.send_request(request).await.unwrap();
-        assert!(!response.headers().contains_key(UNDELIVERED), "the header is for proxies only");
+        for name in [UNDELIVERED, BROKEN, "x-envoy-ratelimited"] {
+            assert!(!response.headers().contains_key(name), "{name} is for proxies only");
+        }
         let status = match method {
             GRPC => response.headers()["grpc-status"].to_str().unwrap().parse().unwrap(),
             _ => response.status().as_u16(),
@@ -246,30 +260,37 @@ impl TwoZones {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delivered_request_is_retried_only_if_it_is_idempotent() {
+async fn a_delivered_request_is_retried_only_once_if_it_is_idempotent_and_unanswered() {
     let Some(binary) = binary() else { return };
     let mut it = TwoZones::start(&binary).await;
     it.start_application(&it.a.backend_east).await;
     it.start_application(&it.a.backend_west).await;
     for (name, to) in [("local", &it.local), ("remote", &it.remote), ("gateway", &it.gateway)] {
         it.assert_delivered_once(name, to).await;
-        for (method, response, status) in [
-            ("GET", "504", 504),
-            ("GET", "reset", 503),
-            ("PUT", "503", 503),
-            ("DELETE", "502", 502),
+        for (method, response, result) in [
+            ("GET", "504", (504, 1)),
+            ("GET", "reset", (503, 2)),
+            ("GET", "relayed", (503, 1)),
+            ("PUT", "503", (503, 1)),
+            ("DELETE", "502", (502, 1)),
         ] {
-            assert_eq!(it.call(to, method, response).await, (status, 6), "{name}: {method} {response}");
+            assert_eq!(it.call(to, method, response).await, result, "{name}: {method} {response}");
         }
     }
     it.assert_delivered_once("multi-zone", &it.multi_zone).await;
+    for _ in 0..5 {
+        assert_eq!(it.call(&it.multi_zone, "GET", "503").await, (503, 1));
+        assert_eq!(it.call(&it.multi_zone, GRPC, "unavailable").await, (14, 1));
+    }
+    assert_eq!(it.envoys[&(EAST, "frontend-1")].stat(".ejections_enforced_total").await, 0);
 
     // Without a MeshRetry, only calls to a multi-zone service are retried.
     it.zones[EAST].0.delete_policy(Kind::MeshRetry, DEFAULT_RETRY);
     it.push().await;
-    wait::until("retries are off", async || it.call(&it.local, "GET", "504").await == (504, 1)).await;
+    wait::until("retries are off", async || it.call(&it.local, "GET", "reset").await == (503, 1)).await;
     it.assert_delivered_once("fail-over", &it.multi_zone).await;
-    assert_eq!(it.call(&it.multi_zone, "GET", "504").await, (504, 6));
+    assert_eq!(it.call(&it.multi_zone, "GET", "504").await, (504, 1));
+    assert_eq!(it.call(&it.multi_zone, "GET", "reset").await, (503, 2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -330,6 +351,8 @@ async fn a_users_policy_keeps_its_meaning() {
     let policy = |conf: Value| json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
     // The name `own` sorts after the name of the default MeshRetry.
     let own = policy(json!({"http": {"retryOn": ["GatewayError"]}, "grpc": {"numRetries": 2}}));
+    let without_budget = policy(json!({"connectionLimits": {"maxRetries": 10}}));
+    it.zones[EAST].0.put_policy(Kind::MeshCircuitBreaker, "own", without_budget);
     it.zones[EAST].0.put_policy(Kind::MeshRetry, "own", own);
     it.push().await;
     wait::until("a POST is retried", async || it.call(&it.local, "POST", "504").await == (504, 6)).await;
@@ -340,10 +363,40 @@ async fn a_users_policy_keeps_its_meaning() {
     it.push().await;
     wait::until("the header decides", async || it.call(&it.local, "GET", "504").await == (504, 1)).await;
     let key = HeaderMap::from_iter([("idempotency-key".parse().unwrap(), "1".parse().unwrap())]);
-    assert_eq!(it.call_with(&it.local, "POST", "504", key).await, (504, 6));
+    assert_eq!(it.call_with(&it.local, "POST", "reset", key).await, (503, 2));
 
     let by_response = json!({"http": {"retriableResponseHeaders": [{"type": "Present", "name": "grpc-status"}]}});
     it.zones[EAST].0.put_policy(Kind::MeshRetry, "own", policy(by_response));
     it.push().await;
     wait::until("the response decides", async || it.call(&it.local, "GET", "ok").await == (200, 6)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_budget_limits_retries_of_answers_but_not_those_that_a_dead_instance_needs() {
+    let Some(binary) = binary() else { return };
+    let mut it = TwoZones::start(&binary).await;
+    // The first backend has no application, and the second works.
+    let second = it.a.ingress.clone();
+    it.start_application(&second).await;
+    it.put_backend(EAST, "backend-2", &second);
+    it.run(&binary, EAST, "backend-2");
+    let conf = json!({"http": {"retryOn": ["5xx"]}, "grpc": {"numRetries": 5}});
+    it.zones[EAST].0.put_policy(
+        Kind::MeshRetry,
+        "own",
+        json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}),
+    );
+    it.push().await;
+    let it = &it;
+    for to in [&it.local, &it.gateway] {
+        for (method, error, good, status) in [("GET", "503", "200", 200), (GRPC, "unavailable", "ok", 0)] {
+            let at_once = |response| futures::future::join_all((0..100).map(move |_| it.call(to, method, response)));
+            let began = tokio::time::Instant::now();
+            let received: usize = at_once(error).await.iter().map(|(_, received)| received).sum();
+            // The bucket begins with ten tokens, and gains one in each second.
+            let allowed = (100 + 10 + 1 + began.elapsed().as_secs() as usize) * 6 / 5;
+            assert!((105..=allowed).contains(&received), "{method}: {received} of {allowed}");
+            assert_eq!(at_once(good).await, [(status, 1); 100], "{method}");
+        }
+    }
 }

@@ -126,6 +126,28 @@ pub struct Files {
     pub metrics_certificate: Option<(String, String)>,
 }
 
+/// The resources with which an Envoy started. `None` means that a limit is not known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Capacity {
+    /// The memory limit, in bytes.
+    pub memory: Option<u64>,
+    /// The limit of open files. Envoy crashes if it cannot open a socket.
+    pub open_files: Option<u64>,
+}
+
+impl Capacity {
+    /// Returns how many connections the proxy may accept. Each can need a second file, for its upstream.
+    pub fn connections(self) -> Option<u64> {
+        self.open_files.map(|files| (files / 3).max(1))
+    }
+
+    /// Returns how many connections the proxy may open for the streams of HTTP/2 callers. That leaves a sixth of the files for listeners,
+    /// logs and connections to other proxies.
+    pub fn files_for_requests(self) -> Option<u64> {
+        self.open_files.map(|files| files / 6)
+    }
+}
+
 /// The properties of a stream that are known when it begins.
 #[derive(Clone, Debug, Default)]
 pub struct NewStream {
@@ -145,6 +167,8 @@ pub struct NewStream {
     pub files: Option<Arc<Files>>,
     /// Whether the proxy's Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
+    /// The proxy's resources. `None` if a control plane of 0.5 or older started its Envoy.
+    pub capacity: Option<Capacity>,
     /// Whether the proxy's listeners get socket options. Envoy rejects a change to the socket options of a running listener, so this value
     /// is fixed when Envoy starts.
     pub has_socket_options: bool,

@@ -1,4 +1,4 @@
-//! Finds meshes that still have the default MeshRetry of earlier versions or of Kuma, which retries requests that are not idempotent.
+//! Finds meshes that still have the default MeshRetry of earlier versions or of Kuma, which repeats requests that an application has answered.
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ pub(super) const NAME: &str = "retries";
 
 /// The `http.retryOn` conditions in the default MeshRetry of a new mesh. A test compares them with `shared/policy/src/defaults.rs`.
 const RETRY_ON: [&str; 9] = [
-    "GatewayError",
+    "Reset",
     "ConnectFailure",
     "RefusedStream",
     "HttpMethodGet",
@@ -25,8 +25,15 @@ const RETRY_ON: [&str; 9] = [
 
 /// Returns a warning for each mesh that has the old default policy, with the command that updates the policy.
 pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
-    let problem = "can deliver one POST, PATCH or gRPC call to an application several times";
-    let finding = |policy: &Value| offer_update(facts, policy, "mesh-retry-all", problem, &updated(policy)?);
+    let finding = |policy: &Value| {
+        let mut items = policy["spec"]["to"].as_array()?.iter();
+        let problem =
+            match items.any(|item| repeats_every_method(&item["default"]["http"]) || repeats_every_method(&item["default"]["grpc"])) {
+                true => "can deliver one POST, PATCH or gRPC call to an application several times",
+                false => "retries 502, 503 and 504, which adds load to an overloaded service. Update it when all zones are upgraded",
+            };
+        offer_update(facts, policy, "mesh-retry-all", problem, &updated(policy)?)
+    };
     facts.items("/meshretries").iter().filter_map(finding).collect()
 }
 
@@ -48,20 +55,34 @@ pub(super) fn offer_update(facts: &Facts, policy: &Value, prefix: &str, problem:
     Some(Finding::new(Verdict::Warning, message, advice))
 }
 
+/// Whether the `http` or `grpc` section of a MeshRetry retries on exactly these conditions.
+fn has_conditions(section: &Value, retry_on: &Value) -> bool {
+    section.is_object() && section["numRetries"] != 0 && section["retryOn"] == *retry_on && section["retriableRequestHeaders"].is_null()
+}
+
+fn repeats_every_method(section: &Value) -> bool {
+    has_conditions(section, &Value::Null)
+}
+
+/// Returns the `http.retryOn` conditions of a mesh that 0.4 or 0.5 created.
+fn earlier_conditions() -> Value {
+    ["GatewayError"].into_iter().chain(RETRY_ON.into_iter().skip(1)).collect()
+}
+
 /// Returns a copy of the MeshRetry policy with the retry conditions that a new mesh gets by default, or `None` if the policy needs no
 /// update. The `http` or `grpc` section stays unchanged if the user has set its conditions or disabled its retries.
 fn updated(policy: &Value) -> Option<Value> {
-    let is_old = |section: &Value| {
-        section.is_object() && section["numRetries"] != 0 && section["retryOn"].is_null() && section["retriableRequestHeaders"].is_null()
-    };
     let before = written(policy, Some(policy));
     let mut after = before.clone();
     let items = after.pointer_mut("/spec/to")?.as_array_mut()?;
     for conf in items.iter_mut().filter_map(|item| item.get_mut("default")?.as_object_mut()) {
-        if let Some(http) = conf.get_mut("http").filter(|http| is_old(http)) {
+        if let Some(http) = conf
+            .get_mut("http")
+            .filter(|http| repeats_every_method(http) || has_conditions(http, &earlier_conditions()))
+        {
             http["retryOn"] = json!(RETRY_ON);
         }
-        if conf.get("grpc").is_some_and(is_old) {
+        if conf.get("grpc").is_some_and(repeats_every_method) {
             conf.remove("grpc");
             // A rule's configuration must not be empty, so add a setting that equals Envoy's default.
             if conf.is_empty() {
@@ -131,6 +152,16 @@ mod tests {
         let conf = json!({"tcp": {"maxConnectAttempt": 5}, "http": {"numRetries": 3, "retryOn": RETRY_ON}});
         assert_eq!(applied, policy("mesh-retry-all-shop", &conf));
         assert_eq!(findings(&applied), []);
+    }
+
+    #[test]
+    fn the_default_that_retries_503_gets_a_warning_with_the_new_conditions() {
+        let earlier = policy("mesh-retry-all-shop", &json!({"http": {"retryOn": earlier_conditions()}}));
+        let [found] = findings(&earlier).try_into().unwrap();
+        assert!(
+            found.message.contains("503") && found.advice.contains(&json!(RETRY_ON).to_string()),
+            "{found:?}"
+        );
     }
 
     #[test]

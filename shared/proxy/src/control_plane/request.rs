@@ -115,6 +115,8 @@ pub struct EnvoyVersion {
 pub struct ProxyResources {
     /// Memory limit in bytes, or 0 for no limit.
     pub max_heap_size_bytes: u64,
+    /// Envoy's limit of open files, or 0 for no limit. An extension of Ursa.
+    pub max_open_files: u64,
 }
 
 /// Certificate of the metrics listener.
@@ -197,7 +199,10 @@ mod tests {
             app_probe_proxy_enabled: true,
             operating_system: "linux".into(),
             features: vec!["feature-reuse-port".into()],
-            resources: ProxyResources { max_heap_size_bytes: 7 },
+            resources: ProxyResources {
+                max_heap_size_bytes: 7,
+                max_open_files: 9,
+            },
             workdir: "/run/w".into(),
             metrics_resources: MetricsResources {
                 cert_path: "c".into(),
@@ -217,7 +222,7 @@ mod tests {
             },
             "caCert": "PEM", "dynamicMetadata": {"ursa.io/advertised-port": "10001"}, "dnsPort": 15053,
             "readinessPort": 9902, "appProbeProxyDisabled": true, "operatingSystem": "linux",
-            "features": ["feature-reuse-port"], "resources": {"maxHeapSizeBytes": 7}, "workdir": "/run/w",
+            "features": ["feature-reuse-port"], "resources": {"maxHeapSizeBytes": 7, "maxOpenFiles": 9}, "workdir": "/run/w",
             "metricsResources": {"certPath": "c", "keyPath": "k"}, "systemCaPath": "/ca", "ipv6Enabled": true,
             "dataplaneConfig": {"ipFamilyMode": "dualstack", "redirect": {
                 "inbound": {"enabled": true, "port": 15006}, "outbound": {"enabled": true, "port": 15001},

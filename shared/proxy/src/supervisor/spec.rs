@@ -124,7 +124,10 @@ impl ProxySpec {
             dns_port: self.dns_port.unwrap_or_default().into(),
             operating_system: std::env::consts::OS.to_owned(),
             features: self.features(),
-            resources: ProxyResources { max_heap_size_bytes },
+            resources: ProxyResources {
+                max_heap_size_bytes,
+                max_open_files: host::open_file_limit(),
+            },
             metrics_resources: MetricsResources {
                 cert_path: super::text(&cert),
                 key_path: super::text(&key),

@@ -32,17 +32,18 @@ use envoy_types::{
     pb::google::protobuf::{Struct, Value, value::Kind},
     util::pack_any,
 };
+use ursa_model::kind::mesh_circuit_breaker::FailurePercentage;
 use ursa_zone_world::addresses::Socket;
 
 use super::{
     balancer,
     common::{address, ads, duration, ip_and_port, mesh_tls, pipe, uint},
-    crossing, health_check, limits, on_demand, outside,
+    crossing, health_check, limits, on_demand, outside, retry_budget, retry_marks,
 };
 use crate::plan::{
     Cluster, TextMatch,
     balancer::Balancer,
-    circuit_breaker::Outliers,
+    circuit_breaker::{CircuitBreakerConf, Outliers},
     cluster::{HttpVersion, Leg, Members, UpstreamHttp, UpstreamTls},
     endpoint::PLAIN_TEXT,
 };
@@ -123,7 +124,8 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             ..BindConfig::default()
         }),
         connect_timeout: Some(duration(cluster.connect_timeout)),
-        circuit_breakers: Some(limits::circuit_breakers(&cluster.breaker.limits)),
+        per_connection_buffer_limit_bytes: (cluster.members == Members::Eds).then(|| uint(crossing::QUEUE)),
+        circuit_breakers: Some(limits::circuit_breakers(&cluster.breaker)),
         outlier_detection: cluster.breaker.outliers.as_ref().map(outliers),
         common_lb_config: load_balancing(cluster),
         health_checks: cluster
@@ -133,7 +135,11 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             .collect(),
         // Without this, Envoy keeps sending to a removed host for as long as it passes health checks.
         ignore_health_on_host_removal: cluster.check.is_some(),
-        typed_extension_protocol_options: cluster.http.as_ref().map(http).unwrap_or_default(),
+        typed_extension_protocol_options: cluster
+            .http
+            .as_ref()
+            .map(|plan| http(name, plan, &cluster.breaker))
+            .unwrap_or_default(),
         transport_socket: cluster
             .tls
             .as_ref()
@@ -204,7 +210,12 @@ fn load_balancing(cluster: &Cluster) -> Option<CommonLbConfig> {
 fn outliers(plan: &Outliers) -> OutlierMessage {
     let on = |present: bool| Some(uint(if present { 100 } else { 0 }));
     let rate = plan.success_rate.as_ref();
-    let share = plan.failure_percentage.as_ref();
+    let all_failed = FailurePercentage {
+        minimum_hosts: Some(1),
+        request_volume: Some(1),
+        threshold: Some(100),
+    };
+    let share = plan.failure_percentage.as_ref().or(plan.ejects_unconnected.then_some(&all_failed));
     OutlierMessage {
         interval: plan.interval.map(duration),
         base_ejection_time: plan.base_ejection_time.map(duration),
@@ -225,13 +236,13 @@ fn outliers(plan: &Outliers) -> OutlierMessage {
         failure_percentage_minimum_hosts: share.and_then(|s| s.minimum_hosts).map(uint),
         failure_percentage_request_volume: share.and_then(|s| s.request_volume).map(uint),
         failure_percentage_threshold: share.and_then(|s| s.threshold).map(uint),
-        enforcing_failure_percentage: on(share.is_some()),
+        enforcing_failure_percentage: on(plan.failure_percentage.is_some()),
         enforcing_failure_percentage_local_origin: on(share.is_some()),
         ..OutlierMessage::default()
     }
 }
 
-fn http(plan: &UpstreamHttp) -> HashMap<String, envoy_types::pb::google::protobuf::Any> {
+fn http(name: &str, plan: &UpstreamHttp, breaker: &CircuitBreakerConf) -> HashMap<String, envoy_types::pb::google::protobuf::Any> {
     let protocol = match plan.version {
         HttpVersion::Http1 => ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions {
             enable_trailers: true,
@@ -244,10 +255,14 @@ fn http(plan: &UpstreamHttp) -> HashMap<String, envoy_types::pb::google::protobu
                 connection_idle_interval: pings.after_idle.map(duration),
                 ..KeepaliveSettings::default()
             }),
-            ..limits::http2_client()
+            ..limits::http2_client(Some(plan.window))
         }),
     };
+    let has_budget = breaker.budget.limits_answers && breaker.limits.max_retries.is_none();
+    let ignores_application = breaker.outliers.as_ref().is_some_and(|outliers| outliers.ignores_application);
     let options = HttpProtocolOptions {
+        http_filters: if has_budget { retry_budget::filters(name) } else { Vec::new() },
+        outlier_detection: ignores_application.then(retry_marks::only_unreachable),
         common_http_protocol_options: Some(Common {
             idle_timeout: plan.idle_timeout.map(duration),
             max_stream_duration: plan.max_stream_duration.map(duration),

@@ -39,7 +39,7 @@ use crate::plan::{
 };
 
 /// Maximum bytes that Envoy may queue for a connection. The kernel's queue of unsent bytes gets the same limit.
-const QUEUE: u32 = 64 * 1024;
+pub(super) const QUEUE: u32 = 64 * 1024;
 /// Bytes that Envoy may queue for a Unix socket of a tunnel. A call passes several of these sockets.
 const TUNNEL_QUEUE: u32 = 16 * 1024;
 /// Receive buffer of the ingress' connections to instances. Linux doubles it, which allows 2 Gbit/s at a round trip of 1 ms.

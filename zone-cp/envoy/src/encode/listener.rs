@@ -8,8 +8,8 @@ use envoy_types::{
         envoy::{
             config::{
                 accesslog::v3::{
-                    AccessLog as LogMessage, AccessLogFilter, ExtensionFilter, ResponseFlagFilter, access_log,
-                    access_log_filter::FilterSpecifier, extension_filter,
+                    AccessLog as LogMessage, AccessLogFilter, ExtensionFilter, access_log, access_log_filter::FilterSpecifier,
+                    extension_filter,
                 },
                 core::v3::{
                     BackoffStrategy, Http1ProtocolOptions, Http2ProtocolOptions, HttpProtocolOptions, TrafficDirection, TransportSocket,
@@ -27,7 +27,7 @@ use envoy_types::{
                     listener::tls_inspector::v3::TlsInspector,
                     network::{
                         http_connection_manager::v3::{
-                            HttpConnectionManager, HttpFilter, LocalReplyConfig, Rds, ResponseMapper,
+                            HttpConnectionManager, HttpFilter, Rds,
                             http_connection_manager::{
                                 CodecType, ForwardClientCertDetails, InternalAddressConfig, PathWithEscapedSlashesAction, RouteSpecifier,
                                 ServerHeaderTransformation, SetCurrentClientCertDetails, Tracing as TracingMessage, UpgradeConfig,
@@ -58,13 +58,10 @@ use super::{
     cluster::ALPN,
     common::{address, ads, boolean, duration, mesh_tls, metadata, range, text, uint},
     gateway, guard_slot, handshake, on_demand, outcomes, rbac,
-    route::header_options,
 };
 use crate::plan::{
     Listener, Target, TextMatch,
     listener::{AccessLog, Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy, Tracing},
-    retry::{UNDELIVERED_FLAGS, UNDELIVERED_HEADER},
-    route::HeaderEdits,
 };
 
 /// The address ranges that Envoy treats as internal. They are Kuma's defaults without the IPv6
@@ -97,6 +94,7 @@ pub(super) fn encode(name: &str, listener: &Listener) -> Message {
             Direction::Unspecified => TrafficDirection::Unspecified,
         }
         .into(),
+        per_connection_buffer_limit_bytes: listener.has_short_queue.then(|| uint(super::crossing::QUEUE)),
         enable_reuse_port: Some(boolean(false)),
         bind_to_port: (listener.source == Source::HandedOver).then(|| boolean(false)),
         use_original_dst: (listener.source == Source::Redirected).then(|| boolean(true)),
@@ -264,7 +262,7 @@ pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
         }],
         http2_protocol_options: Some(Http2ProtocolOptions {
             allow_connect: true,
-            ..super::limits::http2_server()
+            ..super::limits::http2_server(http.window)
         }),
         // Accept HTTP/1.0, because nginx uses it for its upstreams by default.
         http_protocol_options: Some(Http1ProtocolOptions {
@@ -308,34 +306,12 @@ pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
             .chain(http.counted_as.as_ref().and_then(|counting| call_log::of_calls(counting, true)))
             .collect(),
         tracing: http.tracing.as_ref().map(tracing),
-        local_reply_config: http.marks_undelivered.then(mark_undelivered),
+        local_reply_config: http.marks_undelivered.then(|| super::retry_marks::local_replies(http.marks_broken)),
         ..HttpConnectionManager::default()
     };
     match &http.public {
         Some(public) => gateway::manager(manager, public),
         None => manager,
-    }
-}
-
-/// Builds the setting that adds [`UNDELIVERED_HEADER`] to Envoy's own error responses for requests that it could not deliver. Envoy adds
-/// the header after the routes have removed headers, so a route cannot remove it.
-fn mark_undelivered() -> LocalReplyConfig {
-    let flags = ResponseFlagFilter {
-        flags: UNDELIVERED_FLAGS.map(str::to_owned).into(),
-    };
-    let mapper = ResponseMapper {
-        filter: Some(AccessLogFilter {
-            filter_specifier: Some(FilterSpecifier::ResponseFlagFilter(flags)),
-        }),
-        headers_to_add: header_options(&HeaderEdits {
-            set: vec![(UNDELIVERED_HEADER.into(), "true".into())],
-            ..HeaderEdits::default()
-        }),
-        ..ResponseMapper::default()
-    };
-    LocalReplyConfig {
-        mappers: vec![mapper],
-        body_format: None,
     }
 }
 

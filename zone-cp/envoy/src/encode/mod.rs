@@ -41,6 +41,8 @@ mod predicate;
 mod rbac;
 mod renewal;
 mod request_patterns;
+mod retry_budget;
+mod retry_marks;
 mod route;
 mod secret;
 

@@ -16,7 +16,7 @@ use envoy_types::{
                 network::http_connection_manager::v3::HttpFilter,
             },
         },
-        google::protobuf::Any,
+        google::protobuf::{Any, Struct},
     },
     util::pack_any,
 };
@@ -35,13 +35,20 @@ fn filter_name(generation: Option<&str>) -> String {
     generation.map_or_else(|| FILTER.to_owned(), |generation| format!("{FILTER}.{generation}"))
 }
 
-/// Encodes a connection manager with the filter. It comes first, so that a refused request renews its connection too.
-pub(super) fn manager(http: &HttpManager, generation: Option<&str>) -> Any {
+/// Encodes a Lua filter that shares its interpreter with all filters of the same `name`.
+pub(super) fn shared_script(name: &str, source: &str, filter_context: Option<Struct>) -> Any {
     let mut script = pack_any(Lua {
-        default_source_code: Some(inline_text(SCRIPT)),
+        default_source_code: Some(inline_text(source)),
+        filter_context,
         ..Lua::default()
     });
-    prost::encoding::string::encode(SHARED_VM_ID, &FILTER.to_owned(), &mut script.value);
+    prost::encoding::string::encode(SHARED_VM_ID, &name.to_owned(), &mut script.value);
+    script
+}
+
+/// Encodes a connection manager with the filter. It comes first, so that a refused request renews its connection too.
+pub(super) fn manager(http: &HttpManager, generation: Option<&str>) -> Any {
+    let script = shared_script(FILTER, SCRIPT, None);
     let filter = HttpFilter {
         disabled: generation.is_none(),
         ..listener::http_filter(&filter_name(generation), script)

@@ -50,7 +50,7 @@ use super::{
 use crate::names;
 use crate::plan::{
     Extension, RouteConfig, Target, TextMatch, gateway,
-    retry::{HostPredicate, IDEMPOTENT_METHODS, RetryPolicy, UNDELIVERED_HEADER},
+    retry::{BROKEN_HEADER, HostPredicate, IDEMPOTENT_METHODS, RetryPolicy, UNDELIVERED_HEADER},
     route::{Action, Forward, HeaderEdits, PathMatch, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
 };
 
@@ -61,13 +61,14 @@ pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
         // routes for that would block all their other changes.
         validate_clusters: Some(boolean(false)),
         request_headers_to_remove: config.strip_request_headers.clone(),
-        response_headers_to_remove: vec![UNDELIVERED_HEADER.into()],
+        response_headers_to_remove: vec![UNDELIVERED_HEADER.into(), BROKEN_HEADER.into()],
         virtual_hosts: match config.hosts.as_slice() {
             [] => vec![VirtualHost {
                 name: names::without_variant(name).into(),
                 domains: vec!["*".into()],
                 typed_per_filter_config: guards(&config.guards).collect(),
                 routes: path_refusals(config).chain(config.routes.iter().flat_map(routes)).collect(),
+                include_request_attempt_count: numbers_attempts(&config.routes),
                 ..VirtualHost::default()
             }],
             hosts => hosts.iter().map(host).collect(),
@@ -122,6 +123,7 @@ fn host(plan: &gateway::VirtualHost) -> VirtualHost {
         typed_per_filter_config: filters
             .chain(plan.listener_guards.iter().map(|name| (name.clone(), on.clone())))
             .collect(),
+        include_request_attempt_count: numbers_attempts(&plan.routes),
         request_headers_to_add: header_options(&plan.request_headers),
         request_headers_to_remove: plan.request_headers.remove.clone(),
         response_headers_to_add: header_options(&plan.response_headers),
@@ -129,14 +131,25 @@ fn host(plan: &gateway::VirtualHost) -> VirtualHost {
     }
 }
 
+fn retries(plan: &Route) -> Option<&RetryPolicy> {
+    match &plan.action {
+        Action::Forward(forward) => forward.retry.as_ref(),
+        Action::Redirect(_) | Action::Respond { .. } => None,
+    }
+}
+
+fn numbers_attempts(routes: &[Route]) -> bool {
+    routes.iter().filter_map(retries).any(RetryPolicy::numbers_attempts)
+}
+
 /// Encodes a route. If its retries depend on the method, it becomes two routes: one for idempotent
 /// methods, and one for all other methods.
 fn routes(plan: &Route) -> Vec<RouteMessage> {
     let mut idempotent = route(plan);
-    let policy = match &plan.action {
-        Action::Forward(forward) => forward.retry.as_ref().filter(|policy| policy.idempotent_only),
-        Action::Redirect(_) | Action::Respond { .. } => None,
-    };
+    if retries(plan).is_some_and(|policy| policy.repeats_answers) {
+        idempotent.response_headers_to_remove.push(super::retry_budget::STOP_HEADER.into());
+    }
+    let policy = retries(plan).filter(|policy| policy.idempotent_only);
     let Some(policy) = policy else { return vec![idempotent] };
     let mut others = idempotent.clone();
     if let Some(route::Action::Route(action)) = &mut others.action {

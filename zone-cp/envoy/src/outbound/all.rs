@@ -56,7 +56,7 @@ struct Basis {
     tracer: Option<Tracer>,
     counts_outcomes: bool,
     has_call_log: bool,
-    lacks_route_filters: bool,
+    window: Option<u32>,
     has_endpoint_labels: bool,
     /// The value of the mesh's `surroundings_as_of` marker, compared by pointer. It changes with everything in the mesh except policies and
     /// this zone's proxies.
@@ -68,6 +68,7 @@ struct Basis {
 pub(super) struct Caller {
     rules: BTreeMap<Kind, Arc<ResourceRules>>,
     security: Security,
+    lacks_route_filters: bool,
     /// The proxy's labels that load balancing compares with the labels of endpoints.
     compared: Labels,
 }
@@ -103,6 +104,7 @@ impl Caller {
         Self {
             rules: builder.matched.outbound.clone(),
             security: builder.security.clone(),
+            lacks_route_filters: builder.lacks_route_filters,
             compared: locality::compared(builder.matched, builder.destinations, &builder.dataplane.resource),
         }
     }
@@ -110,6 +112,7 @@ impl Caller {
     pub(super) fn same(&self, other: &Self) -> bool {
         let same_rules = |(a, b): (&Arc<ResourceRules>, &Arc<ResourceRules>)| Arc::ptr_eq(a, b) || a == b;
         self.security == other.security
+            && self.lacks_route_filters == other.lacks_route_filters
             && self.compared == other.compared
             && self.rules.len() == other.rules.len()
             && self.rules.values().zip(other.rules.values()).all(same_rules)
@@ -123,7 +126,7 @@ impl Basis {
             tracer: builder.tracer.clone(),
             counts_outcomes: builder.counts_outcomes,
             has_call_log: builder.has_call_log,
-            lacks_route_filters: builder.lacks_route_filters,
+            window: builder.capacity.map(crate::capacity::listener_window),
             has_endpoint_labels: builder.matched.reads_endpoint_labels,
             surroundings: builder.mesh.surroundings_as_of.clone(),
         }
@@ -131,8 +134,8 @@ impl Basis {
 
     fn same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.surroundings, &other.surroundings)
-            && (&self.tracer, self.counts_outcomes, self.has_call_log, self.lacks_route_filters)
-                == (&other.tracer, other.counts_outcomes, other.has_call_log, other.lacks_route_filters)
+            && (&self.tracer, self.counts_outcomes, self.has_call_log, self.window)
+                == (&other.tracer, other.counts_outcomes, other.has_call_log, other.window)
             && self.has_endpoint_labels == other.has_endpoint_labels
             && self.caller.same(&other.caller)
     }

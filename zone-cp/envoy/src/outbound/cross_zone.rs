@@ -47,7 +47,7 @@ fn distance(mesh: &MeshWorld, zone: &str) -> Distance {
     }
 }
 
-/// Sets pings and socket options for a destination that has or may get endpoints in other zones.
+/// Sets pings, the window and socket options for a destination that has or may get endpoints in other zones.
 /// Call it before the policies are applied, so that they can override these defaults.
 pub(super) fn set_defaults(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Cluster) {
     let distance = zones(mesh, to).map(|zone| distance(mesh, zone)).max();
@@ -58,6 +58,7 @@ pub(super) fn set_defaults(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Clu
     cluster.leg = pings.map(|_| Leg::ToIngress);
     if let Some(http) = &mut cluster.http {
         http.pings = pings;
+        http.window = crate::capacity::window_to(pings.map(|_| distance.unwrap_or_default()));
     }
 }
 

@@ -24,6 +24,8 @@ pub(crate) struct EdsCluster {
     port: Port,
     reach: Reach,
     order: Option<Order>,
+    /// Whether sick instances stay in the cluster, for retries.
+    has_reserve: bool,
     /// The parts of the mesh that the cluster's endpoints depend on.
     topics: Vec<Topic>,
     last: Mutex<Option<Last>>,
@@ -42,7 +44,7 @@ struct Last {
 }
 
 impl EdsCluster {
-    pub(super) fn new(name: String, to: &Backend<'_>, reach: Reach, order: Option<Order>) -> Self {
+    pub(super) fn new(name: String, to: &Backend<'_>, reach: Reach, order: Option<Order>, has_reserve: bool) -> Self {
         let mut reads = Reads::default();
         if reach != Reach::Nobody {
             endpoints::note_reads(to, reach, &mut reads);
@@ -53,6 +55,7 @@ impl EdsCluster {
             port: to.port.clone(),
             reach,
             order,
+            has_reserve,
             topics: reads.into_topics().into_iter().collect(),
             last: Mutex::default(),
         }
@@ -99,7 +102,9 @@ impl EdsCluster {
     fn shifted(&self, made: &CachedEndpoints, drains: &Drains) -> Shared<Endpoints> {
         let arranged = self.arranged(&made.endpoints);
         let shifted = endpoints::drain::shift(&arranged, &made.unusable, |zone| drains.percent(zone));
-        shifted.map_or(arranged, Shared::from)
+        let shifted = shifted.map_or(arranged, Shared::from);
+        let with_reserve = self.has_reserve.then(|| endpoints::reserve::add(&shifted, &made.sick));
+        with_reserve.flatten().map_or(shifted, Shared::from)
     }
 
     fn arranged(&self, endpoints: &Shared<Endpoints>) -> Shared<Endpoints> {

@@ -13,6 +13,16 @@ pub struct CircuitBreakerConf {
     pub limits: ConnectionLimits,
     /// The outlier detection settings. If absent, outlier detection is off.
     pub outliers: Option<Outliers>,
+    pub budget: RetryBudget,
+}
+
+/// The limits on retries that give an application more work. `max_retries` replaces both.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct RetryBudget {
+    /// Whether only a share of the answers may cause a retry.
+    pub limits_answers: bool,
+    /// Whether only a share of the requests in flight may be retries, whatever their cause.
+    pub limits_concurrency: bool,
 }
 
 /// Envoy's `outlier_detection`. A detector that is `None` is disabled: its `enforcing_*` fields are 0 instead of 100. Any other field that is
@@ -38,6 +48,10 @@ pub struct Outliers {
     pub success_rate: Option<SuccessRate>,
     /// Sets both `enforcing_failure_percentage` and `enforcing_failure_percentage_local_origin`.
     pub failure_percentage: Option<FailurePercentage>,
+    /// Whether a host is ejected after an interval in which requests failed, and none got a connection. No policy can set this.
+    pub ejects_unconnected: bool,
+    /// Whether the only answers that count as errors are those of a proxy that cannot connect to its application. No policy can set this.
+    pub ignores_application: bool,
     /// Whether an ejection takes effect at once. Otherwise Envoy batches host updates for up to a second (`common_lb_config.update_merge_window`).
     /// No policy can set this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -67,7 +67,7 @@ pub enum Leg {
     ToIngress,
     /// From the ingress to an instance.
     FromIngress,
-    /// The hop from the destination's sidecar to its HTTP application. On the way back to the caller's zone, the responses share one
+    /// The hop from the destination's sidecar to its application. On the way back to the caller's zone, HTTP responses share one
     /// connection.
     ToApplication,
     /// The hop from a zone ingress' Envoy to a Unix socket of the `zone-ingress` program. That program runs the tunnels to hidden zones,
@@ -139,6 +139,8 @@ pub enum HttpVersion {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct UpstreamHttp {
     pub version: HttpVersion,
+    /// The HTTP/2 window of a stream, in bytes.
+    pub window: u32,
     pub idle_timeout: Timeout,
     pub max_stream_duration: Timeout,
     pub max_connection_duration: Timeout,
@@ -162,6 +164,7 @@ impl UpstreamHttp {
     pub fn plain(version: HttpVersion) -> Self {
         Self {
             version,
+            window: crate::capacity::FAR_WINDOW,
             idle_timeout: None,
             max_stream_duration: None,
             max_connection_duration: None,

@@ -38,6 +38,9 @@ pub struct Listener {
     /// Whether connections may come from another zone or from outside. If so, the listener's sockets use small send queues and TCP keep-alive.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub crosses_zones: bool,
+    /// Whether Envoy queues little data for a slow reader. `crosses_zones` implies that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_short_queue: bool,
     /// Whether the listener tells the sidecar process of each connection, so that it can count the hosts outside of the mesh.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub logs_outside: bool,
@@ -289,6 +292,8 @@ impl HttpManager {
             remember_caller: false,
             grpc_stats: false,
             marks_undelivered: false,
+            marks_broken: false,
+            window: None,
             has_guard_slot: false,
             guards: Vec::new(),
             filters: Vec::new(),
@@ -355,6 +360,12 @@ pub struct HttpManager {
     /// retry is safe for any HTTP method.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub marks_undelivered: bool,
+    /// Whether the proxy also marks a request whose connection broke, and tells a full circuit breaker from a failed connection.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub marks_broken: bool,
+    /// The HTTP/2 window of a stream, in bytes. `None` leaves Envoy's default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub window: Option<u32>,
     /// Whether the listener can run the guards of its route configuration. It has this slot also while there are no guards, so that the first
     /// guard applies to connections that are already open.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -20,9 +20,12 @@ pub(crate) const IDEMPOTENT_METHODS: [&str; 6] = ["GET", "HEAD", "OPTIONS", "TRA
 /// header from an upstream response, and so cause an unsafe retry.
 pub(crate) const UNDELIVERED_HEADER: &str = "x-ursa-undelivered";
 
-/// Envoy's response flags for a request that it did not forward: connection failure, no healthy
-/// endpoint, and circuit breaker overflow.
-pub(crate) const UNDELIVERED_FLAGS: [&str; 3] = ["UF", "UH", "UO"];
+/// The value of [`UNDELIVERED_HEADER`] if the proxy could not connect to the application.
+pub(crate) const UNREACHABLE: &str = "true";
+
+/// Response header by which a proxy says that its connection to the application broke during the first attempt of a request. Later attempts
+/// get no such header, so a request that crashes an application reaches at most two instances.
+pub(crate) const BROKEN_HEADER: &str = "x-ursa-broken";
 
 const UNDELIVERED_RETRY_ON: &str = "connect-failure,refused-stream,reset-before-request,retriable-headers";
 
@@ -34,6 +37,8 @@ pub struct RetryPolicy {
     /// Whether `retry_on` applies only to idempotent methods. Other requests are then retried only
     /// if they did not reach the application.
     pub idempotent_only: bool,
+    /// Whether an answer of the application can cause a retry.
+    pub repeats_answers: bool,
     /// Number of retries. At least 1.
     pub num_retries: Option<u32>,
     /// Timeout of each attempt. Zero disables it.
@@ -88,12 +93,22 @@ impl RetryPolicy {
             retry_on: UNDELIVERED_RETRY_ON.into(),
             idempotent_only: false,
             retriable_status_codes: Vec::new(),
-            retriable_response_headers: vec![HeaderMatch {
-                kind: HeaderMatchType::Present,
-                name: UNDELIVERED_HEADER.into(),
-                value: String::new(),
-            }],
+            retriable_response_headers: vec![present(UNDELIVERED_HEADER)],
             ..self.clone()
         }
+    }
+
+    /// Whether the destination's proxy must know the number of each attempt, to set [`BROKEN_HEADER`].
+    pub(crate) fn numbers_attempts(&self) -> bool {
+        self.retriable_response_headers.iter().any(|header| header.name == BROKEN_HEADER)
+    }
+}
+
+/// Matches a header with any value.
+pub(crate) fn present(name: &str) -> HeaderMatch {
+    HeaderMatch {
+        kind: HeaderMatchType::Present,
+        name: name.into(),
+        value: String::new(),
     }
 }

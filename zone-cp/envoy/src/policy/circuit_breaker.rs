@@ -30,12 +30,7 @@ impl Effect for CircuitBreakers {
     }
 
     fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
-        limit_to(rules, to, cluster, to.destination.spans_zones());
-        // Lower the panic threshold only if the outlier detection comes from the failover defaults, which are the only ones that set
-        // `at_once`. A policy's own outlier detection keeps Envoy's threshold.
-        if let Some(outliers) = cluster.breaker.outliers.as_mut().filter(|outliers| outliers.at_once) {
-            outliers.healthy_panic_millionths.get_or_insert(failover::PANIC_MILLIONTHS);
-        }
+        limit_to(rules, to, cluster, false);
     }
 
     /// Applies an external service's circuit breaker at the zone egress. Only the egress sees the external servers' responses and the total
@@ -72,6 +67,7 @@ impl From<&Conf> for CircuitBreakerConf {
                 .as_ref()
                 .filter(|o| o.disabled != Some(true))
                 .map(Outliers::from),
+            ..Self::default()
         }
     }
 }
@@ -98,6 +94,8 @@ impl From<&OutlierDetection> for Outliers {
                     .and_then(|millionths| u32::try_from(millionths / 1000).ok()),
             }),
             failure_percentage: detectors.failure_percentage,
+            ejects_unconnected: false,
+            ignores_application: false,
             at_once: false,
             healthy_panic_millionths: conf.healthy_panic_threshold.as_ref().and_then(|p| p.millionths()),
         }

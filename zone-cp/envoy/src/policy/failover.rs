@@ -5,7 +5,7 @@
 //!
 //! - A request is retried on another host, and every second attempt avoids the zones that failed. `retry/safe.rs` decides which requests may be
 //!   retried.
-//! - Failing endpoints are ejected at once, a whole zone if necessary. Envoy's default ejects one endpoint in ten.
+//! - Unreachable endpoints are ejected, a whole zone if necessary (`ejection.rs`). Envoy's default ejects one endpoint in ten.
 //! - Many retries may run at once, because all requests need one. The retry budget of every cluster allows that (`encode/limits.rs`).
 //! - Pings detect a machine that stops responding without closing its connections.
 //!
@@ -55,17 +55,22 @@ pub(crate) fn pings(distance: Distance) -> Pings {
 /// Sets failover defaults in the fields that policies left unset. Set `is_off` if a policy disables outlier detection.
 pub(crate) fn limit(breaker: &mut CircuitBreakerConf, is_off: bool) {
     if breaker.outliers.is_none() && !is_off {
-        breaker.outliers = Some(Outliers {
-            interval: Some(Duration::from_secs(1)),
-            base_ejection_time: Some(Duration::from_secs(10)),
-            max_ejection_time: Some(Duration::from_secs(30)),
-            max_ejection_percent: Some(100),
-            at_once: true,
-            split_errors: true,
-            consecutive_gateway_failure: Some(3),
-            consecutive_local_origin_failure: Some(1),
-            ..Outliers::default()
-        });
+        breaker.outliers = Some(outliers());
+    }
+}
+
+/// Returns the outlier detection for servers outside of the mesh. No sidecar says whether they run, so their statuses 502 to 504 count.
+pub(super) fn outliers() -> Outliers {
+    Outliers {
+        interval: Some(Duration::from_secs(1)),
+        base_ejection_time: Some(Duration::from_secs(10)),
+        max_ejection_time: Some(Duration::from_secs(30)),
+        max_ejection_percent: Some(100),
+        at_once: true,
+        split_errors: true,
+        consecutive_gateway_failure: Some(3),
+        consecutive_local_origin_failure: Some(1),
+        ..Outliers::default()
     }
 }
 
@@ -75,11 +80,11 @@ pub(crate) fn connect(tcp: &mut TcpProxy) {
     tcp.back_off = Some(CONNECT_BACK_OFF);
 }
 
-/// Sends retries to other hosts, and to other zones if the service has several, unless a policy selects the hosts.
-pub(super) fn retry(mut retry: RetryPolicy, spans_zones: bool) -> RetryPolicy {
+/// Sends retries to other hosts, unless a policy selects the hosts. With `changes_priority`, they also go to other zones, or to the reserve.
+pub(super) fn retry(mut retry: RetryPolicy, changes_priority: bool) -> RetryPolicy {
     if retry.host_predicates.is_empty() && retry.previous_priorities.is_none() {
         retry.host_predicates = vec![HostPredicate::PreviousHosts];
-        retry.previous_priorities = spans_zones.then_some(2);
+        retry.previous_priorities = changes_priority.then_some(2);
         retry.host_selection_max_attempts.get_or_insert(5);
     }
     retry

@@ -10,7 +10,7 @@ use std::{
 };
 
 use ursa_model::{Kind, Kri, kind::caller::Match};
-use ursa_policy::{Backend, InboundRules, Matched, ResourceRules};
+use ursa_policy::{Backend, InboundRules, Matched, ResourceRule, ResourceRules};
 
 use super::plan::{
     Cluster, Extension, RouteConfig,
@@ -22,6 +22,7 @@ use super::plan::{
 pub(super) mod access_log;
 pub mod circuit_breaker;
 pub(super) mod collectors;
+pub(super) mod ejection;
 pub(super) mod external_auth;
 pub(super) mod failover;
 mod fault_injection;
@@ -179,6 +180,16 @@ fn each(matched: &Matched, mut change: impl FnMut(&dyn Effect, &ResourceRules)) 
             change(*effect, rules);
         }
     }
+}
+
+/// Yields the `to` rules of a kind that may apply to requests in a port's cluster: the port's own rule, and those of the caller's routes,
+/// which can lead to any cluster.
+fn rules_of_cluster<'a>(matched: &'a Matched, kind: Kind, to: &Backend<'_>) -> impl Iterator<Item = &'a ResourceRule> + use<'a> {
+    let (rules, routes) = (matched.outbound.get(&kind), matched.outbound.get(&Kind::MeshHTTPRoute));
+    let is_routed = move |kri: &Kri| kri.kind() == Some(Kind::MeshHTTPRoute) || routes.is_some_and(|routes| routes.get(kri).is_some());
+    let all = rules.into_iter().flat_map(|rules| rules.iter());
+    let of_routes = all.filter(move |(kri, _)| is_routed(kri)).map(|(_, rule)| rule);
+    rules.and_then(|rules| rules.get(&to.kri())).into_iter().chain(of_routes)
 }
 
 pub(super) fn outbound(matched: &Matched, destination: &Kri, handler: &mut Handler) {

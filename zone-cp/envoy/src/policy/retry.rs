@@ -7,15 +7,16 @@ use ursa_model::{
     Kind, Kri,
     kind::mesh_retry::{self, Conf, HttpRetryOn, PredicateType, grpc_retry_on},
 };
-use ursa_policy::{Backend, ResourceRules, defaults};
+use ursa_policy::{Backend, Matched, ResourceRules, defaults};
 
 use super::{Effect, failover};
 use crate::plan::{
     listener::Handler,
-    retry::{BackOff, HostPredicate, RateLimitedBackOff, RetryPolicy},
+    retry::{BackOff, HostPredicate, RateLimitedBackOff, RetryPolicy, present},
     route::Forward,
 };
 
+pub(crate) mod budget;
 pub(crate) mod safe;
 
 pub(super) struct Retries;
@@ -45,20 +46,39 @@ impl Effect for Retries {
     /// If a MeshRetry applies but has no `grpc` section, a gRPC call is retried only if it never reached the application. This behaviour
     /// cannot be expressed with `grpc.retryOn`.
     fn route(&self, rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
-        let (destination, protocol) = (to.kri(), to.port.app_protocol.as_str());
-        let of = |rule: Option<&ursa_policy::ResourceRule>| retry_policy(&rule?.conf()?, protocol);
-        let of_route = over.and_then(|route| of(rules.get_for_route(route, &destination)));
-        let said = of_route.or_else(|| of(rules.get(&destination)));
-        let spans_zones = to.destination.spans_zones();
-        let retry = said.unwrap_or_else(|| match protocol {
-            "grpc" if spans_zones || rules.get(&destination).is_some() => Some(safe::default_policy().undelivered_only()),
-            _ => spans_zones.then(safe::default_policy),
-        });
-        forward.retry = retry.map(|retry| failover::retry(retry, spans_zones));
+        forward.retry = of_route(rules, to, over);
     }
 }
 
+/// Returns the retries of a route to a port. `over` is its MeshHTTPRoute, or `None` for the default route.
+fn of_route(rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>) -> Option<RetryPolicy> {
+    let (destination, protocol) = (to.kri(), to.port.app_protocol.as_str());
+    let of = |rule: Option<&ursa_policy::ResourceRule>| retry_policy(&rule?.conf()?, protocol);
+    let of_route = over.and_then(|route| of(rules.get_for_route(route, &destination)));
+    let said = of_route.or_else(|| of(rules.get(&destination)));
+    let spans_zones = to.destination.spans_zones();
+    let retry = said.unwrap_or_else(|| match protocol {
+        "grpc" if spans_zones || rules.get(&destination).is_some() => Some(safe::default_policy().undelivered_only()),
+        _ => spans_zones.then(safe::default_policy),
+    })?;
+    let changes_priority = spans_zones || covers_undelivered(&retry);
+    Some(failover::retry(retry, changes_priority))
+}
+
+/// Whether a policy retries every undelivered request, as the default policies do.
+fn covers_undelivered(retry: &RetryPolicy) -> bool {
+    retry.idempotent_only || retry.retry_on == retry.undelivered_only().retry_on
+}
+
+/// Whether retries take every undelivered request for a port to the endpoints of the next priority.
+pub(crate) fn reaches_next_priority(matched: &Matched, to: &Backend<'_>) -> bool {
+    let retry = matched.outbound.get(&Kind::MeshRetry).and_then(|rules| of_route(rules, to, None));
+    retry.is_some_and(|retry| covers_undelivered(&retry) && retry.previous_priorities.is_some() && retry.num_retries >= Some(2))
+}
+
 const HTTP_RETRY_ON: &str = "gateway-error,connect-failure,refused-stream";
+/// The first condition in the default policy of 0.4 and 0.5. The others equal those of [`defaults::HTTP_RETRY_ON`].
+const FIRST_OF_EARLIER_DEFAULT: &str = "GatewayError";
 const GRPC_RETRY_ON: &str = "cancelled,connect-failure,gateway-error,refused-stream,reset,resource-exhausted,unavailable";
 const RETRIABLE_STATUS_CODES: &str = "retriable-status-codes";
 const RETRIABLE_HEADERS: &str = "retriable-headers";
@@ -105,6 +125,7 @@ fn grpc_policy(conf: &mesh_retry::Grpc) -> Option<RetryPolicy> {
         } else {
             conditions.join(",")
         },
+        repeats_answers: true,
         num_retries: conf.num_retries,
         per_try_timeout: conf.per_try_timeout.map(|d| d.0),
         back_off: back_off(conf.back_off.as_ref()),
@@ -127,9 +148,13 @@ fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
         host_selection_max_attempts: conf.host_selection_max_attempts,
         ..RetryPolicy::default()
     };
-    // If `retryOn` equals the list in a new mesh's default policy, retry only idempotent methods, unless the user lists retriable request
+    // If `retryOn` equals the list in a mesh's default policy, retry only idempotent methods, unless the user lists retriable request
     // headers. Any other `retryOn` list has the same meaning as in Kuma.
-    let is_default = conf.retry_on.as_ref().is_some_and(|list| *list == defaults::HTTP_RETRY_ON);
+    let [newest, rest @ ..] = defaults::HTTP_RETRY_ON;
+    let split = conf.retry_on.as_deref().and_then(<[_]>::split_first);
+    let first = split.filter(|(_, others)| *others == rest).map(|(first, _)| first.as_str());
+    let is_newest = first == Some(newest);
+    let is_default = is_newest || first == Some(FIRST_OF_EARLIER_DEFAULT);
     out.idempotent_only = is_default && out.retriable_request_headers.is_empty();
     let listed = conf.retry_on.iter().flatten().filter(|_| !is_default);
     let mut conditions = Vec::new();
@@ -141,7 +166,13 @@ fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
         }
     }
     if conditions.is_empty() {
-        conditions.push(HTTP_RETRY_ON);
+        conditions.push(if is_newest { safe::RETRY_ON } else { HTTP_RETRY_ON });
+    }
+    out.repeats_answers = !out.retriable_status_codes.is_empty()
+        || !out.retriable_response_headers.is_empty()
+        || conditions.iter().any(|condition| !safe::RETRY_ON.contains(condition));
+    if is_newest {
+        out.retriable_response_headers.extend(safe::HEADERS.map(present));
     }
     if !out.retriable_status_codes.is_empty() {
         conditions.push(RETRIABLE_STATUS_CODES);

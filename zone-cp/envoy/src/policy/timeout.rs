@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use ursa_model::{Kind, Kri, duration::GoDuration, kind::mesh_timeout::Conf};
-use ursa_policy::{Backend, InboundRules, ResourceRules};
+use ursa_policy::{Backend, InboundRules, Matched, ResourceRules};
 
-use super::{Effect, Inbound, failover, forward};
+use super::{Effect, Inbound, failover, forward, rules_of_cluster};
 use crate::plan::{
     Cluster,
     listener::{FilterChain, Handler},
@@ -17,6 +17,9 @@ const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 /// Default idle timeout of a gateway's TCP connections. Anybody can open one, and their number is limited.
 const GATEWAY_IDLE: Duration = Duration::from_secs(2 * 3600);
+/// Default idle timeout of a sidecar's HTTP/1.1 connections to its application. The sidecar must close first, because a request fails if
+/// the application closes just as it is sent. gunicorn closes after 2 s (`--keep-alive`), and Node after 5 s (`keepAliveTimeout`).
+const APPLICATION_IDLE: Duration = Duration::from_secs(1);
 
 /// Timeouts of a destination, a route or an inbound. Zero switches one off (`connect` is never zero).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +114,9 @@ impl Effect for Timeouts {
             None if rules.is_empty() && inbound.sni.is_none() => TimeoutConf::default(),
             None => TimeoutConf::UNTOUCHED_INBOUND,
         };
+        if common.tcp_idle.is_none() && inbound.sni.is_none() && inbound.protocol == Some(HttpProtocol::Http1) {
+            common.idle = APPLICATION_IDLE;
+        }
         common.tcp_idle = common.tcp_idle.or(inbound.at_gateway.then_some(GATEWAY_IDLE));
         common.set_cluster(inbound.protocol, &mut inbound.cluster);
         common.set_handler(&mut inbound.chain.handler);
@@ -180,6 +186,12 @@ impl Effect for Timeouts {
             http.max_connection_duration = Some(longest.0).filter(|longest| !longest.is_zero());
         }
     }
+}
+
+/// Whether some requests to a port have a request timeout.
+pub(super) fn limits_requests(matched: &Matched, to: &Backend<'_>) -> bool {
+    let timeouts = rules_of_cluster(matched, Kind::MeshTimeout, to).map(|rule| TimeoutConf::from(&rule.conf::<Conf>().unwrap_or_default()));
+    timeouts.map(|timeouts| timeouts.request).max() != Some(Duration::ZERO)
 }
 
 /// Whether a cluster gets connection and stream timeouts. Only HTTP and HTTP/2 clusters do. gRPC

@@ -107,6 +107,7 @@ fn listener(socket: Socket, tcp: TcpProxy) -> Listener {
         direction: Direction::Unspecified,
         tls_inspector: false,
         crosses_zones: true,
+        has_short_queue: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

@@ -269,6 +269,7 @@ impl AdsServer {
             spire_socket: meta.spire_socket.clone(),
             files: meta.files.clone(),
             binds_outbounds: meta.binds_outbounds,
+            capacity: meta.capacity,
             has_socket_options: meta.has_socket_options,
             has_edge_socket_options: meta.has_edge_socket_options,
             delays_tcp_routes: meta.delays_tcp_routes,

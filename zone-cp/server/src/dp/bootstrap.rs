@@ -104,6 +104,8 @@ struct Request {
 struct Resources {
     /// The memory limit of the proxy's container; 0 if it has none.
     max_heap_size_bytes: u64,
+    /// Envoy's limit of open files; 0 if it is not known. An extension of Ursa.
+    max_open_files: u64,
 }
 
 #[derive(Debug, Default, Deserialize)]

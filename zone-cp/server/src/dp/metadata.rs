@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost_types::{Struct, Value, value::Kind as ValueKind};
 use ursa_model::kind::dataplane_insight::DpVersion;
 use ursa_proto::discovery::Node;
-use ursa_zone_world::proxy::{Advertised, Files};
+use ursa_zone_world::proxy::{Advertised, Capacity, Files};
 
 /// Maximum size of the Dataplane that a proxy sends, in bytes.
 const MAX_DATAPLANE: usize = 256 * 1024;
@@ -30,6 +30,10 @@ pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
 pub(super) const ON_DEMAND: &str = "ursa.onDemand";
 /// Node metadata key of an Envoy whose sidecar reads the [`ursa_traffic::call_log`], and whose bootstrap lets it turn that log on.
 pub(super) const CALL_LOG: &str = "ursa.callLog";
+/// Node metadata key of the proxy's memory limit, in bytes. 0 means that it is not known.
+pub(super) const MEMORY: &str = "ursa.memory";
+/// Node metadata key of the proxy's limit of open files. 0 means that it is not known.
+pub(super) const OPEN_FILES: &str = "ursa.openFiles";
 /// Maximum length of an instance ID, in bytes.
 const MAX_INSTANCE: usize = 128;
 
@@ -53,6 +57,8 @@ pub struct NodeMetadata {
     pub files: Option<Arc<Files>>,
     /// Whether the proxy's Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
+    /// The proxy's resources, if its bootstrap has [`MEMORY`].
+    pub capacity: Option<Capacity>,
     /// Whether the proxy's bootstrap has [`SOCKET_OPTIONS`].
     pub has_socket_options: bool,
     /// Whether the version in [`SOCKET_OPTIONS`] covers the listeners of gateways and egresses. Version 1 does not.
@@ -126,7 +132,12 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
     let version = fields.fields.get("version").map(|v| value_to_json(v, 0, &mut left));
     let version: Option<DpVersion> = version.and_then(|v| serde_json::from_value(v).ok());
     let mut left = MAX_KEPT;
+    let limit = |key: &str| text(fields, key)?.parse().ok().filter(|limit| *limit > 0);
     Ok(NodeMetadata {
+        capacity: text(fields, MEMORY).map(|_| Capacity {
+            memory: limit(MEMORY),
+            open_files: limit(OPEN_FILES),
+        }),
         dataplane,
         proxy_type: text(fields, "dataplane.proxyType"),
         advertised,

@@ -31,6 +31,7 @@ fn plan(modifications: Value) -> Plan {
         direction: Direction::Inbound,
         tls_inspector: false,
         crosses_zones: false,
+        has_short_queue: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

@@ -19,6 +19,7 @@ fn http(conf: Value) -> RetryPolicy {
 fn defaults() {
     let want = RetryPolicy {
         retry_on: "gateway-error,connect-failure,refused-stream".into(),
+        repeats_answers: true,
         ..RetryPolicy::default()
     };
     assert_eq!(http(json!({})), want);
@@ -47,9 +48,14 @@ fn the_list_of_a_new_mesh_is_the_safe_default() {
     let mut other = defaults::HTTP_RETRY_ON;
     other.swap(0, 1);
     let other = http(conf(&other));
-    assert_eq!(other.retry_on, "connect-failure,gateway-error,refused-stream");
+    assert_eq!(other.retry_on, "connect-failure,reset,refused-stream");
     assert_eq!(other.retriable_methods, IDEMPOTENT_METHODS);
     assert!(!other.idempotent_only);
+
+    let mut earlier = defaults::HTTP_RETRY_ON;
+    earlier[0] = "GatewayError";
+    let earlier = http(conf(&earlier));
+    assert!(earlier.retry_on == HTTP_RETRY_ON && earlier.idempotent_only && earlier.repeats_answers);
 }
 
 #[test]

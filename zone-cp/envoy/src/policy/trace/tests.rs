@@ -39,6 +39,7 @@ fn tracing(tracer: &Tracer, direction: Direction, name: &str) -> Value {
         direction,
         tls_inspector: false,
         crosses_zones: false,
+        has_short_queue: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

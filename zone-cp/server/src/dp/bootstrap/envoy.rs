@@ -85,6 +85,8 @@ fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Va
         "ipv6Enabled": request.ipv6_enabled,
         crate::dp::metadata::SOCKET_OPTIONS: "2",
         crate::dp::metadata::DELAYS_TCP_ROUTES: "1",
+        metadata::MEMORY: request.resources.max_heap_size_bytes.to_string(),
+        metadata::OPEN_FILES: request.resources.max_open_files.to_string(),
         PROXY: about(registered),
     });
     if let Value::Object(fields) = &mut metadata {
@@ -287,7 +289,7 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
             "clusters": [ads, quotas],
         },
     });
-    if let Some(manager) = overload::manager(registered.spec.networking.gateway.is_some(), request.resources.max_heap_size_bytes) {
+    if let Some(manager) = overload::manager(registered.spec.networking.gateway.is_some(), &request.resources) {
         config["admin"]["ignore_global_conn_limit"] = true.into();
         config["overload_manager"] = manager;
     }
