@@ -487,3 +487,23 @@ fn clusters_stay_while_a_refused_route_keeps_its_older_form() {
         "{actions:?}"
     );
 }
+
+#[test]
+fn a_cluster_that_changed_while_envoy_was_disconnected_gets_its_endpoints_again() {
+    let config = Config {
+        clusters: [("c0".to_owned(), 2)].into(),
+        endpoints: [("c0".to_owned(), 1)].into(),
+        ..Config::default()
+    };
+    let (mut machine, snapshot) = (Machine::new(), snapshot(&config, 1));
+    machine.handle(Event::Snapshot(snapshot.clone()));
+    let unchanged = snapshot.of(XdsType::Endpoint)["c0"].version.to_string();
+    for (wanted, version) in [(XdsType::Cluster, "older".to_owned()), (XdsType::Endpoint, unchanged)] {
+        let actions = machine.handle(Event::Request(DeltaDiscoveryRequest {
+            resource_names_subscribe: vec!["c0".to_owned()],
+            initial_resource_versions: [("c0".to_owned(), version)].into(),
+            ..Envoy::request(wanted)
+        }));
+        assert!(matches!(actions[..], [Action::Send { kind, .. }] if kind == wanted), "{actions:?}");
+    }
+}

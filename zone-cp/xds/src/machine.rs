@@ -247,6 +247,8 @@ impl Machine {
                 .into_iter()
                 .map(|(name, version)| (name.into(), Some(version.into())))
                 .collect();
+            let changed = mem::take(&mut state.changed_early);
+            state.send_again(changed.iter());
         }
         for name in request.resource_names_subscribe {
             if name == "*" {

@@ -46,6 +46,8 @@ pub(super) struct TypeState {
     pub(super) owes_answer: bool,
     /// Endpoints to send again, because their cluster changed.
     pub(super) again: BTreeSet<Name>,
+    /// The clusters that changed before the first request for endpoints. Only that request says which endpoints a reconnected client has.
+    pub(super) changed_early: Vec<Name>,
     /// A batch of changed clusters whose endpoints must all be sent again.
     pub(super) again_with: Arc<Batch>,
     /// Whether the client is known to have all resources of this type. While it is `true`, the search for missing resources is skipped. Set
@@ -170,6 +172,9 @@ impl TypeState {
 
     /// Marks the endpoints of these clusters to be sent again. Clusters whose endpoints the client has not received before are skipped.
     pub(super) fn send_again<'a>(&mut self, clusters: impl Iterator<Item = &'a Name>) {
+        if !self.subscribed {
+            return self.changed_early.extend(clusters.cloned());
+        }
         let held = clusters.filter(|cluster| self.known.get(cluster).flatten().is_some());
         self.again.extend(held.cloned());
         self.has_all &= self.again.is_empty();
