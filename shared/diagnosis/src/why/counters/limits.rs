@@ -43,7 +43,11 @@ const fn timeout(scope: &'static str, counter: &'static str, name: &'static str)
 }
 
 const LIMITS: [Limit; 8] = [
-    breaker("upstream_cx_overflow", "cx_open", "`maxConnections`"),
+    Limit {
+        advice: "Raise it in `connectionLimits`, under `SECTION` of a MeshCircuitBreaker. Towards an HTTP/1.1 application, the proxy's limit \
+                 of open files caps it",
+        ..breaker("upstream_cx_overflow", "cx_open", "`maxConnections`")
+    },
     breaker("upstream_rq_pending_overflow", "rq_pending_open", "`maxPendingRequests`"),
     breaker("upstream_rq_active_overflow", "rq_open", "`maxRequests`"),
     breaker("upstream_cx_pool_overflow", "cx_pool_open", "`maxConnectionPools`"),
@@ -63,6 +67,27 @@ const LIMITS: [Limit; 8] = [
         advice: "Give the proxy more memory",
     },
 ];
+
+/// The limits of a whole proxy: the end of their counters' names, what the proxy did, and the advice. Source: Envoy, "Overload manager".
+const OF_PROXY: [(&str, &str, &str); 2] = [
+    (
+        ".downstream_global_cx_overflow",
+        "refused connections at its limit",
+        "Raise the proxy's hard limit of open files, or a gateway's memory",
+    ),
+    (
+        ".reset_high_memory_stream.count",
+        "reset the streams of slow readers to free memory",
+        "Give the proxy more memory, or make the readers faster",
+    ),
+];
+
+/// Names the limits of a whole proxy that a reading has counted. `period` says when, as the beginning of a sentence.
+fn of_proxy(reading: &Reading, period: &str, proxy: &str) -> Vec<Finding> {
+    let hit = OF_PROXY.iter().filter(|(end, ..)| reading.0.keys().any(|name| name.ends_with(end)));
+    hit.map(|(_, what, advice)| Finding::warning(Step::Refusals, format!("{period}, {proxy} has {what}"), *advice))
+        .collect()
+}
 
 /// The status for a request whose headers are too large (RFC 6585, 5).
 const LARGE_HEADERS: Reason = Reason::Status(431);
@@ -85,7 +110,7 @@ pub(super) fn is_gauge(name: &str) -> bool {
 
 /// Whether an inbound has hit one of its limits.
 pub(super) fn any_is_hit(reading: &Reading, inbound: &str) -> bool {
-    LIMITS.iter().any(|limit| limit.is_hit(reading, inbound))
+    LIMITS.iter().any(|limit| limit.is_hit(reading, inbound)) || !of_proxy(reading, "", "").is_empty()
 }
 
 /// Names the limits that a called proxy is hitting. `growth` is the growth of its counters between two readings.
@@ -102,6 +127,7 @@ pub(super) fn of_called(end: &CalledEnd, growth: &Reading) -> Vec<Finding> {
         .iter()
         .filter(|limit| limit.is_hit(growth, &end.inbound))
         .map(finding)
+        .chain(of_proxy(growth, "Just now", end.proxy.display_name()))
         .collect()
 }
 
@@ -124,5 +150,7 @@ pub(super) fn of_caller(ends: &CallEndpoints, minute: &Counts, totals: &Reading)
         let message = "Requests got 431: their headers exceed the application's limit, or the proxies' limit of 60 KiB and 1,000 headers";
         Finding::warning(Step::Refusals, message, "Send smaller headers, or give the port the protocol `tcp`")
     });
-    LIMITS.iter().filter_map(finding).chain(headers).collect()
+    // A connection that the caller's own proxy refuses is in no report, so nothing can confirm that it is recent.
+    let of_proxy = of_proxy(totals, "Since its start", ends.caller.display_name());
+    LIMITS.iter().filter_map(finding).chain(headers).chain(of_proxy).collect()
 }

@@ -101,6 +101,14 @@ fn the_limit_that_was_hit_is_named() {
         );
         assert_eq!(messages(&ends, &errors, &caller, Reading::default()), [], "the counter is old");
     }
+    let refusing = Ok(reading("listener.0.0.0.0_15001.downstream_global_cx_overflow", 3));
+    let resetting = reading("overload.envoy.overload_actions.reset_high_memory_stream.count", 3);
+    assert!(resetting.has_refusals("self_inbound_dp_http"));
+    let found = messages(&ends, &errors, &refusing, resetting);
+    assert!(
+        found[0].1.contains("backend-east has reset") && found[1].1.contains("frontend-1 has refused"),
+        "{found:?}"
+    );
     // The connections that fill the limit stay open, so no counter grows.
     let full = reading("cluster.self_inbound_dp_http.circuit_breakers.default.cx_open", 1);
     assert!(full.has_refusals("self_inbound_dp_http"));
