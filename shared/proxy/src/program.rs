@@ -218,10 +218,9 @@ pub fn run(
         start_reports(&beside, &of_envoy, &mut spec, &client, &token);
         // In a Pod, the kubelet's probes decide about readiness.
         if config.account_token_file.is_none() {
-            let (faults, phases) = (
-                control_plane::Faults::new(client.clone(), &spec, token.clone()),
-                beside.phases.clone(),
-            );
+            let (sender, phases) = ([&*spec.mesh, &spec.name, &spec.instance], beside.phases.clone());
+            let (dataplane, is_redirected) = (spec.dataplane.as_deref(), spec.transparent_proxy.is_some());
+            let faults = control_plane::Faults::new(client.clone(), sender, dataplane, token.clone(), is_redirected);
             late.spawn("faults", OnExit::Ignore, |cancel| faults.run(phases, cancel));
         }
         if let Some(start) = companion {

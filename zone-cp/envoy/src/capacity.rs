@@ -8,15 +8,15 @@ use ursa_zone_world::{addresses::Distance, proxy::Capacity};
 
 use crate::plan::{
     Cluster, Listener,
-    cluster::HttpVersion,
+    cluster::{FAR_WINDOW, HttpVersion},
     listener::{Direction, Handler, Source},
 };
 
 const MIB: u32 = 1 << 20;
 /// The window within a zone. It allows 4 Gbit/s at a round trip of 1 ms.
-pub(crate) const NEAR_WINDOW: u32 = MIB;
-/// The largest window. It allows 100 Mbit/s at a round trip of 300 ms, although Envoy renews a window only when half of it is used.
-pub(crate) const FAR_WINDOW: u32 = 8 * MIB;
+const NEAR_WINDOW: u32 = MIB;
+/// The largest body that a sidecar keeps for a retry at an `http` port. Envoy's default is the buffer of the connection, which is too small.
+pub(crate) const RETRIED_BODY: u64 = 1 << 20;
 /// Number of full windows of a listener that equal the proxy's memory.
 const WINDOWS_IN_MEMORY: u64 = 128;
 
@@ -39,18 +39,16 @@ pub(crate) fn listener_window(capacity: Capacity) -> u32 {
 /// Sets the buffers of a listener. Call it only for an Envoy that started with a [`Capacity`], because a changed listener closes its
 /// connections. For the same reason, only such an Envoy marks broken requests.
 pub(crate) fn fit_listener(capacity: Capacity, listener: &mut Listener) {
-    // A connection's buffer also limits the body of an HTTP/1.1 request that can be retried.
     listener.has_short_queue = listener.direction == Direction::Outbound && listener.source != Source::Redirected;
     for chain in &mut listener.chains {
         if let Handler::Http(http) = &mut chain.handler {
-            listener.has_short_queue = false;
             http.window = Some(listener_window(capacity));
             http.marks_broken = http.marks_undelivered;
         }
     }
 }
 
-/// Limits the cluster of an application that has this many `ports`. Each HTTP/1.1 request needs a connection, so the streams of one caller
+/// Limits the cluster of an application that has this many HTTP/1.1 `ports`. Each HTTP/1.1 request needs a connection, so the streams of one caller
 /// could use up the open files. Further requests wait.
 pub(crate) fn fit_application(capacity: Option<Capacity>, ports: usize, cluster: &mut Cluster) {
     let Some(http) = &mut cluster.http else { return };

@@ -77,7 +77,13 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     let mut made = made(builder.matched, &section, HttpProtocol::parse(inbound.protocol()), tls, application);
     made.cluster.source = to_application;
     made.cluster.leg = Some(Leg::ToApplication);
-    crate::capacity::fit_application(builder.capacity, dataplane.spec.networking.inbound.len(), &mut made.cluster);
+    let ports = dataplane
+        .spec
+        .networking
+        .inbound
+        .iter()
+        .filter(|other| other.protocol() == inbound.protocol());
+    crate::capacity::fit_application(builder.capacity, ports.count(), &mut made.cluster);
     guard::protect(builder, &section, Entrance::Inbound(inbound), &mut made);
     let tls_inspector = made.is_open || asks_for_sni(&made);
     let routes = made.take_routes();

@@ -276,6 +276,16 @@ impl Builder<'_> {
         policy::metric::build(self);
     }
 
+    /// Adds the cluster of a collector that is a service of the mesh, and speaks this HTTP `version`.
+    fn call_collector(&mut self, service: &ursa_policy::Backend<'_>, name: &str, version: plan::cluster::HttpVersion) {
+        outbound::build_system_cluster(self, service, name);
+        // At a TCP port the collector's sidecar only forwards bytes, so the collector gets the protocol that this proxy sends.
+        let http = self.plan.clusters.get_mut(name).and_then(|cluster| cluster.http.as_mut());
+        if let Some(http) = http.filter(|_| !service.port.is_http_like()) {
+            (http.version, http.pings) = (version, None);
+        }
+    }
+
     /// Checks that the proxy's token allows it to have the gateway's secrets. Labels prove nothing, because a proxy sets its own.
     fn check_token(&self, gateway: &Parsed<MeshGateway>) -> Result<(), String> {
         let workload = gateway.spec.workload().unwrap_or_default();

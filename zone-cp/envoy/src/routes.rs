@@ -25,8 +25,14 @@ use super::{
 
 /// Builds the route configuration of a destination. The clusters of its routes must already be in the plan.
 pub(super) fn build(builder: &Builder<'_>, to: &Backend<'_>, routes: &[PolicyRoute]) -> RouteConfig {
+    let mut routes = Vec::from_iter(routes.iter().flat_map(|route| of_policy(builder, Some(to), route)));
+    for route in routes.iter_mut().filter(|_| to.port.app_protocol == "http") {
+        if let Action::Forward(forward) = &mut route.action {
+            forward.buffer_limit = Some(crate::capacity::RETRIED_BODY);
+        }
+    }
     RouteConfig {
-        routes: routes.iter().flat_map(|route| of_policy(builder, Some(to), route)).collect(),
+        routes,
         ..RouteConfig::default()
     }
 }

@@ -30,7 +30,9 @@ pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
         let problem =
             match items.any(|item| repeats_every_method(&item["default"]["http"]) || repeats_every_method(&item["default"]["grpc"])) {
                 true => "can deliver one POST, PATCH or gRPC call to an application several times",
-                false => "retries 502, 503 and 504, which adds load to an overloaded service. Update it when all zones are upgraded",
+                false => {
+                    "retries 502, 503 and 504, which adds load to an overloaded service. Update it when all zones and proxies are upgraded"
+                }
             };
         offer_update(facts, policy, "mesh-retry-all", problem, &updated(policy)?)
     };

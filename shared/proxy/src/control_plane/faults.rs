@@ -24,7 +24,6 @@ use self::application::{Application, Fault};
 use super::client::Client;
 use crate::admin::{self, Admin};
 use crate::readiness::Phase;
-use crate::supervisor::ProxySpec;
 use crate::token::Token;
 
 mod address;
@@ -85,14 +84,20 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Creates the watcher for a proxy.
-    pub(crate) fn new(client: Client, spec: &ProxySpec, token: Token) -> Self {
+    /// Creates the watcher for the proxy `name`. `instance` identifies this process. `is_redirected` says that it is a transparent proxy.
+    pub(crate) fn new(
+        client: Client,
+        [mesh, name, instance]: [&str; 3],
+        dataplane: Option<&str>,
+        token: Token,
+        is_redirected: bool,
+    ) -> Self {
         Self {
             client,
             token,
-            sender: json!({"mesh": spec.mesh, "name": spec.name, "instance": spec.instance}),
-            is_redirected: spec.transparent_proxy.is_some(),
-            address: spec.dataplane.as_deref().and_then(OwnAddress::of),
+            sender: json!({"mesh": mesh, "name": name, "instance": instance}),
+            is_redirected,
+            address: dataplane.and_then(OwnAddress::of),
             exports: [BTreeMap::new()].into(),
             applications: BTreeMap::new(),
             handshakes: [BTreeMap::new()].into(),

@@ -9,6 +9,9 @@ use super::{
     Socket, TextMatch, Timeout, balancer::Balancer, circuit_breaker::CircuitBreakerConf, health_check::HealthCheck, tls::TlsTerms,
 };
 
+/// The largest HTTP/2 window. It allows 100 Mbit/s at a round trip of 300 ms, although Envoy renews a window only when half of it is used.
+pub(crate) const FAR_WINDOW: u32 = 8 << 20;
+
 /// An Envoy cluster. Its name is its key in the plan, and its endpoints have the same name.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Cluster {
@@ -164,7 +167,7 @@ impl UpstreamHttp {
     pub fn plain(version: HttpVersion) -> Self {
         Self {
             version,
-            window: crate::capacity::FAR_WINDOW,
+            window: FAR_WINDOW,
             idle_timeout: None,
             max_stream_duration: None,
             max_connection_duration: None,

@@ -20,7 +20,7 @@ use ursa_model::{
 use ursa_zone_world::{changes::Topic, directory::is_virtual, world::MeshWorld};
 
 use crate::{
-    Builder, outbound,
+    Builder,
     plan::{
         Cluster, TextMatch,
         cluster::{Authorities, HttpVersion, Members, Server, ServerTls, UpstreamHttp},
@@ -88,12 +88,7 @@ impl Collector {
             builder.plan.clusters.insert(name.to_owned(), cluster);
             return Ok(());
         };
-        outbound::build_system_cluster(builder, &service, name);
-        // At a TCP port the collector's sidecar only forwards bytes, so the collector gets the protocol that this proxy sends.
-        let http = builder.plan.clusters.get_mut(name).and_then(|cluster| cluster.http.as_mut());
-        if let Some(http) = http.filter(|_| !service.port.is_http_like()) {
-            (http.version, http.pings) = (self.version, None);
-        }
+        builder.call_collector(&service, name, self.version);
         Ok(())
     }
 

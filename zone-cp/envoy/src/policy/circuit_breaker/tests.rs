@@ -60,6 +60,8 @@ fn everything() {
             request_volume: Some(50),
             threshold: Some(85),
         }),
+        ejects_unconnected: false,
+        ignores_application: false,
         at_once: false,
         healthy_panic_millionths: Some(62_900_000),
     };
