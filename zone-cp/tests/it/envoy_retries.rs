@@ -391,9 +391,10 @@ async fn the_budget_limits_retries_of_answers_but_not_those_that_a_dead_instance
     for to in [&it.local, &it.gateway] {
         for (method, error, good, status) in [("GET", "503", "200", 200), (GRPC, "unavailable", "ok", 0)] {
             let at_once = |response| futures::future::join_all((0..100).map(move |_| it.call(to, method, response)));
+            wait::until("the policy applies", async || it.call(to, method, error).await.1 > 1).await;
             let began = tokio::time::Instant::now();
             let received: usize = at_once(error).await.iter().map(|(_, received)| received).sum();
-            // The bucket begins with ten tokens, and gains one in each second.
+            // The bucket holds up to ten tokens, and gains one in each second.
             let allowed = (100 + 10 + 1 + began.elapsed().as_secs() as usize) * 6 / 5;
             assert!((105..=allowed).contains(&received), "{method}: {received} of {allowed}");
             assert_eq!(at_once(good).await, [(status, 1); 100], "{method}");

@@ -120,6 +120,12 @@ async fn a_hidden_zone_gets_its_share_and_comes_back_after_faults() {
 /// Delays the tunnel for longer than a ping may take on a direct path, while a quiet stream is open.
 async fn a_congested_tunnel_breaks_no_stream(clouds: &Clouds) {
     let caller = clouds.caller(Destination::AllZones, Protocol::Grpc).await.unwrap();
+    // The relay's address can reach Envoy before the cluster that has the longer pings.
+    let socket = ursa_test_kit::at_rest::admin_socket(&clouds.paths.data.join("frontend"));
+    ursa_harness::at_rest::check(&[clouds.zone("east").unwrap()], &[], &[socket])
+        .await
+        .unwrap();
+    recovers(&caller).await;
     clouds.network.set_link(&clouds.hub, &clouds.west, link(700));
     let quiet = Call::post(Body::bytes(100)).download(Body::chunks(2, 100, Duration::from_secs(3)));
     let outcome = caller.call(quiet).await;
