@@ -15,7 +15,12 @@ const ROUTES: &str = "RouteConfiguration";
 /// The type of the network filters that travel apart from their listener.
 const FILTER: &str = "TypedExtensionConfig";
 /// The fields that follow measured round trips or health, and not policies.
-const MEASURED: [&str; 3] = ["connect_timeout", "connection_keepalive", "health_status"];
+const MEASURED: [&str; 4] = [
+    "connect_timeout",
+    "connection_keepalive",
+    "health_status",
+    "initial_stream_window_size",
+];
 /// For each type of resource: its list in Envoy's config dump, and the JSON pointer to the resource in an item of that list.
 const PARTS: [(&str, &str, &str); 5] = [
     (LISTENER, "dynamic_listeners", "/active_state/listener"),

@@ -85,7 +85,9 @@ pub(super) fn retry(mut retry: RetryPolicy, changes_priority: bool) -> RetryPoli
     if retry.host_predicates.is_empty() && retry.previous_priorities.is_none() {
         retry.host_predicates = vec![HostPredicate::PreviousHosts];
         retry.previous_priorities = changes_priority.then_some(2);
-        retry.host_selection_max_attempts.get_or_insert(5);
+        // Envoy picks once more than this, and takes the last pick if it has tried all hosts before. With six picks in round robin among
+        // two or three hosts, every further retry would go to the same one, even if that is dead. Seven has no such divisor.
+        retry.host_selection_max_attempts.get_or_insert(6);
     }
     retry
 }

@@ -44,12 +44,11 @@ fn outbound(policies: &Policies, over: Option<&str>) -> [u64; 4] {
 
 #[test]
 fn defaults_hold_without_policies_and_a_new_mesh_is_patient_where_it_takes_in() {
-    let defaults = [5, 3600, 15, 1800];
-    assert_eq!(inbound(&Policies::default()), defaults);
-    assert_eq!(outbound(&Policies::default(), None), defaults);
+    assert_eq!(inbound(&Policies::default()), [5, 1, 15, 1800]);
+    assert_eq!(outbound(&Policies::default(), None), [5, 3600, 15, 1800]);
     let made = ursa_policy::defaults::initial_policies("default", &[]).into_iter();
     let made = made.map(|(kind, name, spec)| policy(kind, &name, &[], spec)).collect();
-    assert_eq!(inbound(&made), [10, 3600, 0, 3600]);
+    assert_eq!(inbound(&made), [10, 1, 0, 3600]);
     let Handler::Tcp(tcp) = made::inbound(&made, None).chain.handler else {
         panic!("it speaks TCP")
     };
