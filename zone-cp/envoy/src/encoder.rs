@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use ursa_zone_world::world::World;
 
 use crate::{
+    closed,
     encode::{self, EncodingCache},
     outbound::{MeshCache, SharedParts},
     plan::Plan,
@@ -48,7 +49,8 @@ impl Encoder {
         let ports = shared.ports.iter().flat_map(|port| port.encoded(&self.cache));
         let mut own = self.cache.resources_after(&plan, ports, before);
         let (mut fallbacks, problems) = proxy_patch::apply(&plan, &mut own);
-        for (key, plain) in self.cache.without_logs(&plan) {
+        let closed = closed::fallbacks(&self.cache, &plan, &own);
+        for (key, plain) in self.cache.without_logs(&plan).into_iter().chain(closed) {
             fallbacks.entry(key).or_default().extend(plain);
         }
         let mut resources = BTreeMap::new();

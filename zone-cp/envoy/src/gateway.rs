@@ -33,6 +33,7 @@ use super::{
 
 mod backends;
 mod filters;
+mod guarded;
 mod http;
 mod routes;
 mod tls;

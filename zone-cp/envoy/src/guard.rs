@@ -3,6 +3,7 @@
 //! Invariants, which `zone-cp/tests/it/{build_guards,envoy_fail_closed,envoy_open_connections}.rs` check:
 //! - A guard is either built or it refuses ([`Built`]). The one exception is a port that is not HTTP, in a Mesh whose label
 //!   `ursa.io/guards` is `open` or absent.
+//! - A guard that Envoy rejects closes what it guards (`closed.rs`).
 //! - A route never runs without its guards, even on a connection that is older than the route. So guards travel in the route
 //!   configuration. If they must be in the listener, the name of the route configuration depends on them, and a replaced listener keeps
 //!   its old routes. Source: Envoy, `intro/arch_overview/operations/draining`.
@@ -45,8 +46,8 @@ pub(crate) enum Entrance<'a> {
 }
 
 /// Adds the guards that policies ask for at the section named `section`. Call it after the upstream of `inbound` is set. The routes of
-/// `inbound` must go into the plan under the name that its handler has afterwards.
-pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entrance<'_>, inbound: &mut Inbound) {
+/// `inbound` must go into the plan under the name that its handler has afterwards. Returns the request headers that the guards set.
+pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entrance<'_>, inbound: &mut Inbound) -> Vec<String> {
     let title = match entrance {
         Entrance::Inbound(_) => format!("inbound {section}"),
         Entrance::Egress(to) => to.to_string(),
@@ -63,10 +64,13 @@ pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entran
                 let cluster = refusing_cluster(&mut builder.plan);
                 tcp.targets = vec![Target { cluster, weight: 1 }];
             }
+            Vec::new()
         }
         Handler::Http(_) => {
             let guard = enforce(&mut builder.plan, &title, guards);
+            let written = guard.written_headers.clone();
             install(builder, guard, inbound);
+            written
         }
     }
 }
@@ -107,6 +111,7 @@ pub(crate) fn enforce(plan: &mut Plan, title: &str, guards: Vec<Built>) -> Guard
         });
         guard.warnings.into_iter().for_each(|warning| plan.warn(warning));
         all.filters.extend(guard.filters);
+        all.written_headers.extend(guard.written_headers);
         all.reads_paths |= guard.reads_paths;
         all.needs_listener |= guard.needs_listener;
     }

@@ -24,6 +24,7 @@ use ursa_zone_world::{
 use ursa_zone_xds::{Generator, quotas};
 
 mod capacity;
+mod closed;
 mod encode;
 mod encoder;
 mod endpoints;

@@ -167,7 +167,10 @@ impl Lab {
             let reached = self.reaches(&probe, &mut connection).await;
             answered += usize::from(reached.is_some());
             // If guards are in the listener, its open connections keep all of the old rules. Otherwise they follow the new ones at once.
-            let may_keep_rules = before.is_patched || after.is_patched || self.it.zone.has_old_envoys && !probe.at_gateway;
+            let has_tokens = [before, after]
+                .iter()
+                .any(|setup| matches!(setup.tokens, Tokens::Required | Tokens::WithoutKeys));
+            let may_keep_rules = before.is_patched || after.is_patched || self.it.zone.has_old_envoys && (!probe.at_gateway || has_tokens);
             let is_allowed = probe.is_allowed(&after) || may_keep_rules && probe.is_allowed(&before);
             assert!(
                 reached != Some(true) || is_allowed,

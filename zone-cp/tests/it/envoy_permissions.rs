@@ -8,7 +8,7 @@ use tokio::{
 use ursa_model::{Kind, labels};
 use ursa_test_kit::wait;
 
-use crate::{envoy::binary, envoy_config::OneZone, support::spiffe_id};
+use crate::{envoy::binary, envoy_config::OneZone, https::PublicCa, support::spiffe_id};
 
 /// The status of a request line such as `GET /a`, over a new connection.
 pub(crate) async fn status(address: &str, request: impl AsRef<[u8]>) -> u16 {
@@ -137,5 +137,40 @@ async fn on_a_tcp_port_an_entry_for_requests_allows_nothing_or_denies_all_and_wa
             "{warnings:?}"
         );
         wait::until("a connection is refused", async || it.say("a").await.is_empty()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_uri_of_a_certificate_is_the_caller_and_a_later_one_only_denies() {
+    let Some(binary) = binary() else { return };
+    let (mut it, ca) = (OneZone::start(&binary).await, PublicCa::new());
+    let (own, claimed, last) = (spiffe_id("west", "web"), spiffe_id("east", "admin"), spiffe_id("west", "api"));
+    it.zone.put_trust_in("west", &std::fs::read_to_string(ca.file()).unwrap());
+    let uris = [own.clone(), claimed.clone(), "kuma://version/v1".to_owned(), last.clone()];
+    it.zone.replace_certificate("frontend-1", ca.issue_uris(&uris));
+    let id = |kind: &str, value: &str| json!([{"spiffeID": {"type": kind, "value": value}}]);
+    let all_but = |denied: Value| json!({"allow": id("Prefix", "spiffe://default."), "deny": denied});
+    for (lists, is_let_in) in [
+        (all_but(id("Exact", &own)), false),
+        (all_but(id("Exact", &spiffe_id("west", "we"))), true),
+        (all_but(id("Exact", &claimed)), false),
+        (all_but(id("Exact", &last)), false),
+        (all_but(id("Prefix", "spiffe://default.east.")), false),
+        (json!({"allow": id("Exact", &claimed)}), false),
+        (json!({"allow": id("Prefix", "spiffe://default.east.")}), false),
+        (json!({"allow": id("Exact", &own)}), true),
+    ] {
+        it.zone
+            .put_policy(Kind::MeshTrafficPermission, "all", json!({"rules": [{"default": lists}]}));
+        it.push().await;
+        let wanted = (if is_let_in { 200 } else { 403 }, is_let_in);
+        let call = async || (status(&it.http, "GET /").await, it.say("a").await == "A");
+        wait::for_state(&lists.to_string(), call, |got| *got == wanted).await;
+    }
+    for (caller, wanted) in [(&own, 418), (&claimed, 200)] {
+        let rule = json!({"matches": id("Exact", caller), "default": {"http": [{"abort": {"httpStatus": 418, "percentage": 100}}]}});
+        it.zone.put_policy(Kind::MeshFaultInjection, "one", json!({"rules": [rule]}));
+        it.push_with_warnings().await;
+        wait::for_state(caller, async || status(&it.http, "GET /").await, |got| *got == wanted).await;
     }
 }

@@ -1,14 +1,15 @@
 //! Replaces a resource that a client rejected with its fallback, if the snapshot has one ([`ProxySnapshot::fallbacks`]).
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     response::Sent,
-    snapshot::{Name, ProxySnapshot, Resources, XdsResource, XdsType},
+    snapshot::{Name, ProxySnapshot, XdsResource, XdsType},
 };
+
+/// Text that Envoy's NACK contains if a listener's socket is in use, as in `cannot bind '127.0.0.1:80': Address already in use`. Only such
+/// listeners are retried. A listener that was rejected for another reason is not sent again until it changes.
+pub(super) const CANNOT_BIND: &str = "cannot bind";
 
 /// The type, name and version of each resource that the client has rejected, and that has a fallback.
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ impl Refusals {
     /// rejected, and accepts the same content next time without running it. So the filters that contain the file that Envoy's `message`
     /// quotes get their fallbacks, or else all filters do. Source: Envoy, `onConfigUpdate` in `source/common/filter/config_discovery_impl.cc`.
     pub(super) fn note_response(&mut self, newest: &ProxySnapshot, kind: XdsType, sent: &Sent, message: &str) -> bool {
-        if kind != XdsType::Filter && sent.iter().nth(1).is_some() {
+        if kind != XdsType::Filter && sent.iter().filter(|(_, version)| version.is_some()).nth(1).is_some() {
             return false;
         }
         let quoted = message.split('\'').nth(1).filter(|quoted| !quoted.is_empty());
@@ -31,6 +32,13 @@ impl Refusals {
         };
         let (named, others): (Vec<_>, Vec<_>) = sent.iter().filter_map(|(name, version)| Some((name, version?))).partition(is_named);
         let suspects = if named.is_empty() { others } else { named };
+        // A socket in use says nothing about the guards. It may be free a moment later, and Envoy would then accept the closed listener.
+        for (name, _) in suspects.iter().filter(|_| message.contains(CANNOT_BIND)) {
+            let others = newest.fallbacks.get(&(kind, name.to_string())).into_iter().flatten();
+            for closed in others.filter(|other| other.is_closed()) {
+                self.note(newest, kind, name, &closed.version);
+            }
+        }
         let noted = suspects
             .into_iter()
             .filter(|(name, version)| self.note(newest, kind, name, version));
@@ -40,14 +48,31 @@ impl Refusals {
     /// Records a rejection. Returns whether there is a fallback to send.
     fn note(&mut self, newest: &ProxySnapshot, kind: XdsType, name: &str, version: &Arc<str>) -> bool {
         let others = newest.fallbacks.get(&(kind, name.to_owned()));
-        others.is_some() && self.0.insert((kind, name.to_owned(), version.clone()))
+        // The version of a listener goes on with a mark while its connections are being closed.
+        let marked = version.split_once(' ').filter(|_| kind == XdsType::Listener);
+        let version = marked.map_or_else(|| version.clone(), |(own, _)| own.into());
+        others.is_some() && self.0.insert((kind, name.to_owned(), version))
     }
 
     /// Whether the client has rejected a resource of `newest`, and gets a fallback in its place.
     pub(super) fn replaces_any(&self, newest: &ProxySnapshot) -> bool {
-        let is_newest =
-            |(kind, name, version): &(XdsType, String, Arc<str>)| newest.of(*kind).get(name).is_some_and(|r| r.version == *version);
-        self.0.iter().any(is_newest)
+        self.0.iter().any(|(kind, name, version)| match kind {
+            // Envoy may acknowledge a filter that it has rejected before, without running it.
+            XdsType::Filter => newest.of(*kind).get(name).is_some_and(|filter| filter.version == *version),
+            _ => self.replacement(newest, *kind, name).is_some(),
+        })
+    }
+
+    /// Returns the fallback that the client gets for a resource. Returns `None` if it has not rejected the resource, or has rejected all
+    /// fallbacks too and keeps its current version.
+    fn replacement<'a>(&self, newest: &'a ProxySnapshot, kind: XdsType, name: &str) -> Option<&'a XdsResource> {
+        let is_refused = |resource: &&XdsResource| self.0.contains(&(kind, name.to_owned(), resource.version.clone()));
+        newest.of(kind).get(name).filter(is_refused)?;
+        newest
+            .fallbacks
+            .get(&(kind, name.to_owned()))?
+            .iter()
+            .find(|other| !is_refused(other))
     }
 
     /// Returns the snapshot with fallbacks in place of the rejected resources.
@@ -57,23 +82,11 @@ impl Refusals {
         if self.0.is_empty() {
             return newest.clone();
         }
-        let mut replaced: BTreeMap<XdsType, Vec<(&String, &XdsResource)>> = BTreeMap::new();
-        for ((kind, name), others) in &newest.fallbacks {
-            let first = newest.of(*kind).get(name);
-            let is_refused = |resource: &&XdsResource| self.0.contains(&(*kind, name.clone(), resource.version.clone()));
-            if !first.as_ref().is_some_and(is_refused) {
-                continue;
-            }
-            // If all fallbacks were rejected, the client keeps its current version.
-            let other = others.iter().find(|other| !is_refused(other));
-            replaced.entry(*kind).or_default().extend(other.map(|other| (name, other)));
-        }
         let mut served = newest.as_ref().clone();
-        for (kind, others) in replaced {
-            let of_kind: &mut Resources = served.resources.entry(kind).or_default();
-            others
-                .into_iter()
-                .for_each(|(name, other)| of_kind.insert(name.clone(), other.clone()));
+        for (kind, name) in newest.fallbacks.keys() {
+            if let Some(other) = self.replacement(newest, *kind, name) {
+                served.resources.entry(*kind).or_default().insert(name.clone(), other.clone());
+            }
         }
         Arc::new(served)
     }
@@ -107,6 +120,29 @@ mod tests {
             assert_eq!(
                 served.of(kind).values().map(|filter| &*filter.version).collect::<String>(),
                 versions
+            );
+        }
+    }
+
+    #[test]
+    fn a_rejected_listener_is_closed_unless_its_socket_is_in_use() {
+        let kind = XdsType::Listener;
+        let snapshot = Arc::new(ProxySnapshot {
+            resources: [(kind, [("a", resource("1"))].into_iter().collect())].into(),
+            fallbacks: [((kind, "a".to_owned()), vec![resource("1").closed(kind, Vec::new())])].into(),
+            ..ProxySnapshot::default()
+        });
+        for (version, message, is_closed) in [("1", "invalid", true), ("1 marked", "invalid", true), ("1", CANNOT_BIND, false)] {
+            let sent = Sent {
+                others: vec![("a".into(), Some(version.into())), ("removed".into(), None)],
+                ..Sent::default()
+            };
+            let mut refusals = Refusals::default();
+            refusals.note_response(&snapshot, kind, &sent, message);
+            assert_eq!(
+                refusals.served(&snapshot).of(kind)["a"].is_closed(),
+                is_closed,
+                "{version}: {message}"
             );
         }
     }

@@ -29,7 +29,7 @@ use self::{
     state::{InFlight, TypeState},
 };
 use super::{
-    fallbacks::Refusals,
+    fallbacks::{CANNOT_BIND, Refusals},
     response::{Response, Sent},
 };
 use crate::snapshot::{Name, ProxySnapshot, XdsType};
@@ -48,9 +48,6 @@ const MANY_NAMES: usize = 20_000;
 const MAX_NAME_OF_MANY: usize = 512;
 /// Maximum stored length of a NACK's reason, in characters.
 const MAX_MESSAGE: usize = 2_048;
-/// Text that Envoy's NACK contains if a listener's socket is in use, as in `cannot bind '127.0.0.1:80': Address already in use`. Only such
-/// listeners are retried. A listener that was rejected for another reason is not sent again until it changes.
-const CANNOT_BIND: &str = "cannot bind";
 
 /// The types that make up listeners.
 const OF_LISTENERS: [XdsType; 3] = [XdsType::Listener, XdsType::Filter, XdsType::Route];

@@ -14,6 +14,8 @@ use serde_json::Value;
 mod anchors;
 mod circles;
 mod examples;
+mod extensions;
+mod labels;
 mod versions;
 mod words;
 

@@ -58,15 +58,16 @@ fn refusing(facts: &Facts) -> Vec<Finding> {
         .map(display_name)
         .collect();
     let all = [
-        (now, "refuse a part of their configuration"),
+        (now, Verdict::Failed, "refuse a part of their configuration"),
         (
             earlier,
+            Verdict::Warning,
             "have refused a configuration since they connected; it is not known whether they still do",
         ),
     ];
-    let finding = |(names, what): (Vec<&str>, &str)| {
+    let finding = |(names, verdict, what): (Vec<&str>, Verdict, &str)| {
         let advice = "`ursactl events --reason ConfigRefused` says what they refuse";
-        (!names.is_empty()).then(|| Finding::new(Verdict::Warning, format!("The Envoys of {} {what}", listed(&names)), advice))
+        (!names.is_empty()).then(|| Finding::new(verdict, format!("The Envoys of {} {what}", listed(&names)), advice))
     };
     all.into_iter().filter_map(finding).collect()
 }

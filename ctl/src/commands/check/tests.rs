@@ -148,7 +148,7 @@ fn every_check_sees_what_it_is_for() {
     assert!(verdict == Some(Verdict::Warning) && text.contains("of a have refused"), "{text}");
     for (lagging, wanted) in [
         (json!([]), None),
-        (json!([{"name": "a", "cause": "refused"}]), Some(Verdict::Warning)),
+        (json!([{"name": "a", "cause": "refused"}]), Some(Verdict::Failed)),
     ] {
         let in_effect = ("/_in-effect", json!({"zones": [{"zone": "east", "lagging": lagging}]}));
         let (verdict, text) = judged("configuration", &[(proxies, list(json!([proxy("a", &refusing)]))), in_effect]);

@@ -2,7 +2,7 @@
 //!
 //! In: one resource and a [`Survey`] of its mesh. Out: [`Finding`]s. The response to a write, the resource's status and `ursactl check` all show the
 //! findings of [`of`]. `ursactl why` uses the same rules for one call.
-//! Invariant: a resource that is no guard, no `Permissive` MeshTLS and no MeshIdentity with a path template reads no Dataplane.
+//! Invariant: a resource that is no guard, no limit on calls to the outside, no `Permissive` MeshTLS and no MeshIdentity with a path template reads no Dataplane.
 
 use std::sync::Arc;
 
@@ -13,14 +13,16 @@ use crate::{Evidence, Finding, Verdict};
 
 mod authorization;
 mod identities;
+mod passthrough;
 mod plain_text;
 mod ports;
 mod production;
+mod routes;
 mod survey;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use authorization::{Authorization, Outcome};
+pub(crate) use authorization::{Authorization, Outcome, failing_open};
 pub use identities::of_changes;
 pub(crate) use ports::{Denials, Entrance, Port, checks_tokens, is_http};
 pub(crate) use production::for_production;
@@ -45,10 +47,22 @@ pub fn of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
             found.extend(ports::without_denial(resource, survey));
             Some(found)
         }
-        Kind::MeshHTTPRoute => Some(authorization::findings(resource, survey)),
+        Kind::MeshHTTPRoute => Some(
+            [
+                authorization::findings(resource, survey),
+                routes::with_written_headers(resource, survey),
+            ]
+            .concat(),
+        ),
+        Kind::MeshPassthrough => policy().map(|policy| passthrough::of_policy(&policy, survey)),
         Kind::MeshTLS => policy().map(|policy| plain_text::of_permissive(&policy, survey)),
         Kind::MeshIdentity => Some(Vec::from_iter(identities::shared_ids(resource, survey))),
-        Kind::Mesh => Some(of_mesh(resource, survey)),
+        Kind::Mesh => Some(
+            of_mesh(resource, survey)
+                .into_iter()
+                .chain(passthrough::of_mesh(resource, survey))
+                .collect(),
+        ),
         _ => None,
     };
     found.unwrap_or_default()
@@ -95,6 +109,13 @@ pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 3] {
         let survey = Survey::new(&evidence.catalog, mesh);
         let of_kind = |kind: Kind| Vec::from_iter(survey.list(kind).iter().flat_map(|stored| titled(stored, &survey)));
         guards.extend(GUARDS.into_iter().flat_map(of_kind));
+        guards.extend(of_kind(Kind::MeshPassthrough));
+        guards.extend(
+            meshes
+                .iter()
+                .filter(|one| one.name() == mesh)
+                .flat_map(|itself| titled(itself, &survey)),
+        );
         plain.extend(of_kind(Kind::MeshTLS));
         plain.extend(identities::idle_permissions(&survey));
         plain.extend(plain_text::without_identity(&survey));

@@ -1,5 +1,6 @@
 //! Tests the hazards in the mesh of [`crate::why::tests`], as the write, `ursactl check` and `ursactl why` tell them.
 
+mod bypasses;
 mod identities;
 
 use serde_json::{Value, json};
@@ -499,4 +500,30 @@ fn a_failure_is_not_hidden_by_many_warnings() {
     let kept = lines(worst(found));
     assert_eq!((kept.len(), kept[0].as_str()), (MAX_FINDINGS + 1, "Failed: last. "));
     one(&kept[MAX_FINDINGS..], &["Warning: There are 2 more"]);
+}
+
+#[test]
+fn a_route_that_matches_the_header_of_a_claim_is_told() {
+    let mut mesh = mesh(&[]);
+    mesh.proxy(
+        "edge-1",
+        labels("east", &[("kuma.io/workload", "edge")]),
+        json!({"address": "192.0.2.6", "gateway": {}}),
+    );
+    let (target, name) = (
+        json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "edge"}}),
+        plain(&[("kuma.io/display-name", "shop")]),
+    );
+    let gateway = json!({"targetRef": target, "listeners": [{"name": "web", "port": 80, "protocol": "HTTP"}]});
+    mesh.store(Kind::MeshGateway, "shop", name.clone(), gateway);
+    let mut conf = tokens();
+    conf["providers"][0]["claimsToHeaders"] = json!([{"claim": "role", "header": "x-role"}]);
+    let rules = ["x-canary", "x-role"].map(|name| json!({"matches": [{"headers": [{"name": name, "value": "a"}]}], "default": {}}));
+    let route = json!({"to": [{"targetRef": {"kind": "MeshGateway", "labels": name}, "rules": rules}]});
+    write(&mut mesh, Kind::MeshJWT, "a", Labels::new(), of_workload("other", conf.clone()));
+    none(&write(&mut mesh, Kind::MeshHTTPRoute, "r", Labels::new(), route.clone()));
+    write(&mut mesh, Kind::MeshJWT, "a", Labels::new(), of_workload("edge", conf));
+    let told = ["Warning: ", "rules[1].matches: the header x-role counts as absent"];
+    one(&checked(&mesh, "guards"), &told);
+    one(&write(&mut mesh, Kind::MeshHTTPRoute, "r", Labels::new(), route), &told);
 }

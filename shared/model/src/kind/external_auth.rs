@@ -60,7 +60,23 @@ pub enum AuthProtocol {
     Http,
 }
 
+/// Request headers that carry a caller's credentials. The authorization service must read them. So they are never removed before the check,
+/// unlike other headers that the service is allowed to overwrite.
+const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
+
 impl ExternalAuth {
+    /// Returns the headers that the service sets for the application, and that a caller must therefore not send.
+    pub fn written_headers(&self) -> impl Iterator<Item = &str> {
+        let is_read = |name: &str| self.is_requested(name) || CREDENTIALS.iter().any(|read| read.eq_ignore_ascii_case(name));
+        let written = self.response_headers.iter().map(String::as_str);
+        written.filter(move |name| *name != ALL_HEADERS && !is_read(name))
+    }
+
+    /// Whether `requestHeaders` lists a header by its name.
+    pub fn is_requested(&self, name: &str) -> bool {
+        self.request_headers.iter().any(|read| read.eq_ignore_ascii_case(name))
+    }
+
     pub fn timeout(&self) -> Duration {
         self.timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.0)
     }

@@ -1,4 +1,8 @@
-//! Stores the caller's SPIFFE ID and SNI as filter state, so that routes can match on them. Routes cannot read certificates.
+//! Defines who the caller is, and stores its URIs and SNI as filter state, because routes cannot read certificates.
+//!
+//! The caller's SPIFFE ID is the first URI of its certificate. Envoy checks the CA only for that URI's trust domain, so a later URI grants
+//! nothing. CEL gives the first URI. Matchers and format strings give all URIs, joined by commas, which no SPIFFE ID contains.
+//! Source: Envoy, `getTrustBundleStore` in `source/extensions/transport_sockets/tls/cert_validator/spiffe/spiffe_validator.cc`.
 
 use envoy_types::{
     pb::{
@@ -14,16 +18,38 @@ use envoy_types::{
             r#type::matcher::v3::{FilterStateMatcher, filter_state_matcher::Matcher},
         },
         google::protobuf::Any,
+        xds::r#type::matcher::v3::string_matcher::MatchPattern,
     },
     util::pack_any,
 };
-use ursa_model::kind::caller::{Match, SpiffeIdMatchType};
+use ursa_model::kind::caller::{Match, SpiffeIdMatch, SpiffeIdMatchType};
 
-use super::common::{inline_text, text};
+use super::{
+    common::{inline_text, text},
+    request_patterns::Spelling,
+};
 use crate::plan::TextMatch;
 
 const SPIFFE_ID: &str = "ursa.caller.spiffe_id";
 const SNI: &str = "ursa.caller.sni";
+/// The caller's SPIFFE ID in a CEL expression.
+pub(crate) const CALLER_ID: &str = "connection.uri_san_peer_certificate";
+
+/// Returns the tests of a certificate's joined URIs, of which one must hold. With [`Spelling::Lenient`], a later URI matches too.
+pub(super) fn patterns(id: &SpiffeIdMatch, spelling: Spelling) -> Vec<MatchPattern> {
+    use MatchPattern::{Contains, Exact, Prefix, Suffix};
+    let value = &id.value;
+    let mut all = match id.kind {
+        SpiffeIdMatchType::Exact => vec![Exact(value.clone()), Prefix(format!("{value},"))],
+        SpiffeIdMatchType::Prefix => vec![Prefix(value.clone())],
+    };
+    match (spelling, id.kind) {
+        (Spelling::Strict, _) => {}
+        (Spelling::Lenient, SpiffeIdMatchType::Exact) => all.extend([Contains(format!(",{value},")), Suffix(format!(",{value}"))]),
+        (Spelling::Lenient, SpiffeIdMatchType::Prefix) => all.push(Contains(format!(",{value}"))),
+    }
+    all
+}
 
 /// Builds the network filter that stores the SPIFFE ID and the SNI after the TLS handshake.
 pub(super) fn remember() -> Any {
@@ -73,7 +99,7 @@ pub(super) fn matchers(caller: &Match) -> Vec<FilterStateMatcher> {
         matcher(
             SPIFFE_ID,
             match id.kind {
-                SpiffeIdMatchType::Exact => TextMatch::Exact(value),
+                SpiffeIdMatchType::Exact => TextMatch::Regex(format!(r"\Q{value}\E(?:,\C*)?")),
                 SpiffeIdMatchType::Prefix => TextMatch::Prefix(value),
             },
         )

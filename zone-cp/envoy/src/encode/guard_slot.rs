@@ -17,6 +17,8 @@ use crate::plan::Extension;
 
 /// Name of the slot for the guards of an inbound, of an egress' external service, or of a gateway's host.
 pub(crate) const GUARDS: &str = "ursa.guards";
+/// Name of the slot for the external authorization filters of a gateway's route. It runs after authentication.
+pub(crate) const AUTHORIZATION: &str = "ursa.route_authorization";
 
 /// Returns the listener's filter for a slot.
 pub(crate) fn empty(slot: &'static str) -> Extension {

@@ -15,7 +15,10 @@ use envoy_types::pb::{
 };
 use ursa_model::kind::{caller::SpiffeIdMatchType, mesh_traffic_permission::Access};
 
-use super::{caller, outcomes};
+use super::{
+    caller::{self, CALLER_ID},
+    outcomes,
+};
 use crate::plan::{
     listener::TcpProxy,
     permission::{Permission, Permissions},
@@ -25,7 +28,6 @@ use crate::plan::{
 const DENIED: &str = "self_denied";
 /// Maximum length of the CEL expression that checks a caller's permissions. CEL's parser accepts 100,000 characters.
 pub(crate) const MAX_LENGTH: usize = 90_000;
-const ID: &str = "connection.uri_san_peer_certificate";
 
 /// Writes a text as a CEL literal that is also safe in a format string.
 fn literal(text: &str) -> String {
@@ -42,19 +44,19 @@ fn is_in(lists: &[Permission]) -> String {
     let (mut ids, mut conditions) = (Vec::new(), Vec::new());
     for Access { spiffe_id, sni, .. } in lists.iter().flat_map(|list| &list.matches) {
         let id = match spiffe_id {
-            Some(id) if id.kind == SpiffeIdMatchType::Prefix => Some(format!("{ID}.startsWith({})", literal(&id.value))),
+            Some(id) if id.kind == SpiffeIdMatchType::Prefix => Some(format!("{CALLER_ID}.startsWith({})", literal(&id.value))),
             Some(id) if sni.is_none() => {
                 ids.push(literal(&id.value));
                 continue;
             }
-            id => id.as_ref().map(|id| format!("{ID} == {}", literal(&id.value))),
+            id => id.as_ref().map(|id| format!("{CALLER_ID} == {}", literal(&id.value))),
         };
         let sni = sni
             .as_ref()
             .map(|sni| format!("connection.requested_server_name == {}", literal(&sni.value)));
         conditions.extend(id.into_iter().chain(sni).reduce(|id, sni| format!("{id} && {sni}")));
     }
-    conditions.push(format!("{ID} in [{}]", ids.join(",")));
+    conditions.push(format!("{CALLER_ID} in [{}]", ids.join(",")));
     conditions.join(" || ")
 }
 

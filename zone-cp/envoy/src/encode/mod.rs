@@ -40,22 +40,29 @@ mod outside;
 mod predicate;
 mod rbac;
 mod renewal;
-mod request_patterns;
+pub(crate) mod request_patterns;
 mod retry_budget;
 mod retry_marks;
 mod route;
 mod secret;
 
 pub(super) use apart::CONNECTION_LIMIT;
+pub(super) use caller::CALLER_ID;
 pub(super) use common::{boolean, duration, fraction, inline_text, regex, sds, text, uint};
 pub(super) use names::add_documents;
 pub(super) use rbac::{denials, request_check};
 pub(super) use request_patterns::UNCLEAR_PATH;
 pub(super) use route::{header_options, matcher as route_matcher};
 
-/// The encoding's version, which is part of every resource version. Raise it when the encoding of an unchanged plan changes. Otherwise an Envoy
-/// that reconnects after an upgrade of the control plane would keep the old encoding.
-const ENCODING: u32 = 1;
+/// Returns the version of a type's encoding, which is part of every resource version. Raise it when the encoding of an unchanged plan changes.
+/// Otherwise an Envoy that reconnects after an upgrade of the control plane would keep the old encoding. A listener that is encoded
+/// differently closes its connections.
+const fn encoding(kind: XdsType) -> u32 {
+    match kind {
+        XdsType::Secret | XdsType::Cluster | XdsType::Endpoint | XdsType::Listener => 1,
+        XdsType::Filter | XdsType::Route => 2,
+    }
+}
 
 /// Maximum size of each of the cache's two generations, in bytes, including names and versions. It
 /// fits a zone with 5,000 distinct resources of 3 KiB.
@@ -127,6 +134,32 @@ impl EncodingCache {
             }
         }
         fallbacks
+    }
+
+    /// Encodes the last two fallbacks of a listener with guards: the listener without patches and logs, and then that one after `close`.
+    pub(super) fn closed_listener(&self, name: &str, listener: &Listener, plan: &Plan, close: fn(&mut Listener)) -> [XdsResource; 2] {
+        let apart = apart(name, listener, plan);
+        let fixed = apart.as_ref().map_or(listener, |apart| &apart.fixed);
+        let mut plain = fixed.without_logs().unwrap_or_else(|| fixed.clone());
+        let guarded = self.listener(None, name, &plain, apart.as_ref());
+        close(&mut plain);
+        let encode = || {
+            apart
+                .as_ref()
+                .map_or_else(|| listener::encode(name, &plain), |apart| apart.encode(name, &plain))
+        };
+        let closed = self.closed(XdsType::Listener, &guarded, encode);
+        [guarded, closed]
+    }
+
+    /// Encodes the last fallback of the route configuration `guarded`.
+    pub(super) fn closed_routes(&self, guarded: &XdsResource, closed: impl FnOnce() -> RouteConfig) -> XdsResource {
+        self.closed(XdsType::Route, guarded, || route::encode(&guarded.name, &closed()))
+    }
+
+    fn closed<M: Message>(&self, kind: XdsType, guarded: &XdsResource, encode: impl FnOnce() -> M) -> XdsResource {
+        let hash = digest(kind, &guarded.name, &("closed", &guarded.version));
+        self.cached(None, kind, &guarded.name, &hash, || guarded.closed(kind, encode().encode_to_vec()))
     }
 
     /// Encodes a plan.
@@ -329,9 +362,10 @@ pub(super) fn changed(kind: XdsType, name: &str, because: &impl Serialize, bytes
     XdsResource::new(kind, name, version(&digest(kind, name, because)), bytes)
 }
 
-/// Returns a short hash of a part of a plan, for use in the name of a route configuration.
+/// Returns a short hash of a part of a plan, for the name of a route configuration or a filter. It does not follow [`encoding`],
+/// because a new name closes connections.
 pub(super) fn fingerprint(part: &impl Serialize) -> Arc<str> {
-    version(&digest(XdsType::Route, "", part))
+    version(&hash_json((1, XdsType::Route.short(), ""), part))
 }
 
 /// Returns a resource version: the first 16 hexadecimal digits of the hash, enough to tell successive contents apart.
@@ -346,11 +380,15 @@ fn short(hash: &[u8; 32]) -> u64 {
 
 /// Hash of a resource's canonical serialisation: JSON of structs and ordered maps, so field and key order are fixed.
 fn digest(kind: XdsType, name: &str, plan: &impl Serialize) -> [u8; 32] {
+    hash_json((encoding(kind), kind.short(), name), plan)
+}
+
+fn hash_json(header: (u32, &str, &str), plan: &impl Serialize) -> [u8; 32] {
     // Serialise into a buffer and hash it once. The serialiser writes a few bytes at a time, and hashing each write is slower.
     let mut text = Vec::with_capacity(USUAL_LENGTH);
     // Neither call can fail: the writer never fails, and a plan holds only values that JSON can express. If a new plan type broke this
     // rule, different plans would get equal versions, and the test over all plan types would fail.
-    let header = serde_json::to_writer(&mut text, &(ENCODING, kind.short(), name));
+    let header = serde_json::to_writer(&mut text, &header);
     let body = serde_json::to_writer(&mut text, plan);
     debug_assert!(header.is_ok() && body.is_ok(), "a plan must be representable in JSON");
     Sha256::digest(text).into()
@@ -389,6 +427,11 @@ mod tests {
         (1..=12).for_each(|n| cache.insert(key(n), resource(1)));
         assert!(cache.young.len() + cache.old.len() <= 4, "{}", cache.young.len());
         assert!(cache.get(&key(0)) == Some(used));
+    }
+
+    #[test]
+    fn an_upgrade_renames_no_filter() {
+        assert_eq!(&*fingerprint(&"a"), "d0d23a8210506bcf");
     }
 
     #[test]

@@ -27,9 +27,10 @@ use envoy_types::{
     },
     util::pack_any,
 };
-use ursa_model::kind::{caller::SpiffeIdMatchType, mesh_traffic_permission::Access};
+use ursa_model::kind::mesh_traffic_permission::Access;
 
 use super::{
+    caller,
     predicate::{act, join, single},
     request_patterns::{self, ASCII_PATH, Spelling, UNCLEAR_PATH, UNNORMALIZED_PATH},
 };
@@ -154,16 +155,9 @@ fn action(name: &str, verdict: Verdict) -> OnMatch {
 }
 
 fn predicate(entry: &Access, spelling: Spelling) -> Option<Predicate> {
-    let id = entry.spiffe_id.as_ref().map(|id| {
-        let value = id.value.clone();
-        single(
-            "envoy.matching.inputs.uri_san",
-            pack_any(UriSanInput {}),
-            match id.kind {
-                SpiffeIdMatchType::Exact => MatchPattern::Exact(value),
-                SpiffeIdMatchType::Prefix => MatchPattern::Prefix(value),
-            },
-        )
+    let id = entry.spiffe_id.as_ref().and_then(|id| {
+        let test = |pattern| single("envoy.matching.inputs.uri_san", pack_any(UriSanInput {}), pattern);
+        join(caller::patterns(id, spelling).into_iter().map(test).collect(), MatchType::OrMatcher)
     });
     let sni = entry.sni.as_ref().map(|sni| {
         single(

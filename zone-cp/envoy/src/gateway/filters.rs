@@ -1,4 +1,4 @@
-//! Filters that only the routes of a gateway have: CORS, the limit of a body's size, external authorization, and the port of a redirect.
+//! Filters that only the routes of a gateway have: CORS, the limit of a body's size, and the port of a redirect.
 //! Source: Envoy, `extensions/filters/http/{cors,filter_chain,body_size_limit,lua}/v3`.
 
 use envoy_types::{
@@ -29,8 +29,6 @@ use crate::{
 const CORS: &str = "envoy.filters.http.cors";
 /// Name of the filter that wraps `body_size_limit`. A route cannot configure that filter directly.
 const CHAIN: &str = "envoy.filters.http.filter_chain";
-/// Name of the slot for the external authorization filters of a route. It runs after authentication.
-pub(super) const AUTHORIZATION: &str = "ursa.route_authorization";
 /// Name of the filter that removes the default port from a redirect, and of its Lua script.
 pub(super) const USUAL_PORT: &str = "ursa.redirect_port";
 /// A Lua script that removes the default port from `location`. Envoy can set a port or keep that of the request, but cannot omit it.

@@ -2,13 +2,7 @@
 
 use ursa_model::kind::mesh_gateway::{AddressSource, Listener, PathHandling};
 
-use super::{
-    Port,
-    backends::Backends,
-    filters,
-    routes::{self, HostRoutes},
-    upgrades, with_policies,
-};
+use super::{Port, backends::Backends, filters, guarded::HostRoutes, routes, upgrades, with_policies};
 use crate::{
     Builder,
     encode::{UNCLEAR_PATH, guard_slot},
@@ -66,7 +60,7 @@ pub(super) fn chain(
     let mut first = None;
     for listener in listeners {
         let mut inbound = with_policies(builder, listener, name);
-        guard::protect(builder, &listener.name, Entrance::Gateway(port.gateway, listener), &mut inbound);
+        let written = guard::protect(builder, &listener.name, Entrance::Gateway(port.gateway, listener), &mut inbound);
         let (Handler::Http(http), Some(mut config)) = (&mut inbound.chain.handler, inbound.routes) else {
             continue;
         };
@@ -89,7 +83,7 @@ pub(super) fn chain(
             response_headers: response_headers(listener),
             ..answering("", Vec::new())
         };
-        for (domain, of_host) in routes::by_host(builder, backends, port, listener) {
+        for (domain, of_host) in routes::by_host(builder, backends, port, listener, &written) {
             clear_paths_only |= of_host.has_checks;
             matches_paths |= of_host.routes.iter().any(depends_on_path);
             let mut host = VirtualHost {
@@ -122,7 +116,7 @@ pub(super) fn chain(
     hosts.extend(others.map(|other| answering(other.host(), vec![respond(421)])));
     let routes_name = guard::routes_name(name, &guards);
     let redirects = hosts.iter().any(|host| uses(&host.routes, filters::USUAL_PORT));
-    let of_routes = [guard_slot::empty(filters::AUTHORIZATION)].into_iter();
+    let of_routes = [guard_slot::empty(guard_slot::AUTHORIZATION)].into_iter();
     let of_routes = of_routes.chain(redirects.then(filters::redirect_script));
     guards.extend(of_routes.map(|filter| (filter.name.to_owned(), filter)));
     let options = port.gateway.spec.http.clone().unwrap_or_default();
@@ -204,15 +198,7 @@ fn answering(domain: &str, routes: Vec<Route>) -> VirtualHost {
 }
 
 fn respond(status: u32) -> Route {
-    Route {
-        name: "no_route".into(),
-        matcher: RouteMatch::all(PathMatch::Prefix("/".into())),
-        action: Action::Respond { status, body: "" },
-        request_headers: HeaderEdits::default(),
-        response_headers: HeaderEdits::default(),
-        permissions: None,
-        filters: Vec::new(),
-    }
+    Route::responding("no_route", RouteMatch::all(PathMatch::Prefix("/".into())), status, "")
 }
 
 /// Makes sure that a service gets exactly one client address, which the client cannot forge.

@@ -7,22 +7,24 @@ use serde::{Deserialize, de::DeserializeOwned};
 use ursa_model::{
     Kind, hostname,
     kind::{
+        external_auth::ExternalAuth,
         mesh_gateway::{Listener, Protocol},
         mesh_http_route::Rule,
     },
 };
 use ursa_policy::{Matched, RuleOrigin};
 
-use super::{Port, backends::Backends, filters};
+use super::{
+    Port,
+    backends::Backends,
+    filters,
+    guarded::{self, HostRoutes, MatchRoutes},
+};
 use crate::{
     Builder,
-    encode::guard_slot,
     guard::{self, authorization},
-    plan::route::{Action, Redirect, Route},
-    policy::{
-        external_auth,
-        http_route::{self, Precedence},
-    },
+    plan::route::{Action, Redirect},
+    policy::http_route::{self, Precedence},
     routes,
 };
 
@@ -64,29 +66,21 @@ where
     rules.into_iter().zip(&merged.of_rules).collect()
 }
 
-/// The routes of one host name, or a part of them.
-#[derive(Default)]
-pub(super) struct HostRoutes {
-    pub(super) routes: Vec<Route>,
-    /// Whether a route asks an authorization service.
-    pub(super) has_checks: bool,
-    /// The headers that these services set for the application.
-    pub(super) written_headers: BTreeSet<String>,
-}
-
 /// Returns the routes of each host name in the order in which Envoy tries them: most specific host
 /// name first, then by match precedence, then by policy precedence.
 ///
 /// The listener's own host name is always included, so that its requests never take the routes of another listener.
+/// `written` has the request headers that the listener's guards set.
 pub(super) fn by_host(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
     port: &Port<'_>,
     listener: &Listener,
+    written: &[String],
 ) -> BTreeMap<String, HostRoutes> {
     let rules = rules::<Rule>(builder.matched, Kind::MeshHTTPRoute, port, listener);
     let mut hosts = BTreeSet::from([listener.host()]);
-    let mut all: Vec<HostRoutes> = Vec::new();
+    let mut all: Vec<MatchRoutes> = Vec::new();
     // Indexes into `all`, by the route's host name.
     let mut named: BTreeMap<&str, Vec<(Precedence, usize)>> = BTreeMap::new();
     for (rule, origin) in &rules {
@@ -111,13 +105,7 @@ pub(super) fn by_host(
         let parts = places
             .filter(|(_, place)| seen.insert(*place))
             .filter_map(|(_, place)| all.get(*place));
-        let mut joined = HostRoutes::default();
-        for part in parts {
-            joined.routes.extend_from_slice(&part.routes);
-            joined.has_checks |= part.has_checks;
-            joined.written_headers.extend(part.written_headers.iter().cloned());
-        }
-        (host.to_owned(), joined)
+        (host.to_owned(), guarded::join(&Vec::from_iter(parts), written, &mut builder.plan))
     };
     hosts.into_iter().map(of_host).collect()
 }
@@ -129,14 +117,13 @@ fn of_rule(
     listener: &Listener,
     rule: &Rule,
     origin: &RuleOrigin,
-) -> Vec<(Precedence, HostRoutes)> {
+) -> Vec<(Precedence, MatchRoutes)> {
     let conf = &rule.default;
     let matches = http_route::routes_of(rule, origin, |backend| backends.cluster(builder, backend, &origin.policy));
     let policy = &origin.policy;
     let check = |auth| authorization::guard(auth, policy, backends.authorization_cluster(builder, auth, policy), true);
     let checks = conf.external_auth().map(check).collect();
     let checks = guard::enforce(&mut builder.plan, &format!("route {}", policy.name), checks);
-    let authorization = guard_slot::filled(filters::AUTHORIZATION, checks.filters);
     let of_match = |mut route: http_route::Route| {
         // Answer 500 for a rule without backends, because a gateway has no default destination.
         if conf.backend_refs.as_ref().is_none_or(Vec::is_empty) {
@@ -146,9 +133,7 @@ fn of_rule(
         let to = first.and_then(|first| backends.destination(builder.destinations, &first.destination));
         let mut routes = routes::of_policy(builder, to.as_ref(), &route);
         for route in &mut routes {
-            route
-                .filters
-                .extend(filters::of_rule(conf).into_iter().chain(authorization.clone()));
+            route.filters.extend(filters::of_rule(conf));
             if let Action::Redirect(redirect) = &mut route.action {
                 redirect.port = redirect_port(redirect, listener);
                 route
@@ -156,12 +141,14 @@ fn of_rule(
                     .extend(matches!(redirect.port, Some(80 | 443)).then(filters::without_usual_port));
             }
         }
-        let routes = HostRoutes {
+        let routes = MatchRoutes {
+            policy: policy.name.clone(),
+            matching: route.matching.clone(),
             routes,
-            has_checks: conf.external_auth().next().is_some(),
+            checks: conf.external_auth().next().map(|_| checks.filters.clone()),
             written_headers: conf
                 .external_auth()
-                .flat_map(external_auth::written_headers)
+                .flat_map(ExternalAuth::written_headers)
                 .map(str::to_owned)
                 .collect(),
         };

@@ -6,7 +6,7 @@ use ursa_model::kind::mesh_http_route::{HeaderMatch, HeaderMatchType};
 use crate::plan::{
     Plan, Target,
     cluster::HttpVersion,
-    route::{Action, HeaderEdits, PathMatch, Route, RouteMatch},
+    route::{Action, PathMatch, Route, RouteMatch},
 };
 
 /// Matches every method except GET. RE2 has no negation.
@@ -47,16 +47,5 @@ fn refusal(mut matcher: RouteMatch, protocols: &str) -> Route {
         value: pattern.into(),
     };
     matcher.headers.extend([("upgrade", protocols), (":method", NOT_GET)].map(header));
-    Route {
-        name: "upgrade_method".into(),
-        matcher,
-        action: Action::Respond {
-            status: 400,
-            body: "an upgrade needs the method GET",
-        },
-        request_headers: HeaderEdits::default(),
-        response_headers: HeaderEdits::default(),
-        permissions: None,
-        filters: Vec::new(),
-    }
+    Route::responding("upgrade_method", matcher, 400, "an upgrade needs the method GET")
 }

@@ -16,7 +16,7 @@ use crate::{
     Builder, endpoints, names, outbound,
     plan::cluster::HttpVersion,
     policy::{
-        external_auth::{self, Check},
+        external_auth::Check,
         forged_headers,
         guard::{Built, Guard, Refusal},
     },
@@ -79,8 +79,9 @@ pub(super) fn guards(builder: &mut Builder<'_>, rules: &InboundRules, entrance: 
 /// Builds the guard for one `externalAuth` of `policy`. `cluster` is the cluster of its service.
 pub(crate) fn guard(conf: &ExternalAuth, policy: &Kri, cluster: Result<String, Unresolved>, at_gateway: bool) -> Built {
     let mut guard = Guard {
-        filters: Vec::from_iter(forged_headers::remove(external_auth::written_headers(conf))),
+        filters: Vec::from_iter(forged_headers::remove(conf.written_headers())),
         reads_paths: true,
+        written_headers: conf.written_headers().map(str::to_owned).collect(),
         ..Guard::default()
     };
     let missing = || format!("the authorization service of {policy} does not exist");

@@ -94,6 +94,8 @@ pub(super) fn guard(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, li
         client
     });
     let mut guard = jwt::guard(conf, &builder.mesh.key_sets, title, true)?;
+    // An Envoy before 1.40 cannot create the JWT filter in a route.
+    guard.needs_listener = builder.lacks_route_filters && !guard.filters.is_empty();
     match client {
         Some(Ok(client)) => {
             guard

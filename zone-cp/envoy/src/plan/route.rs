@@ -43,6 +43,21 @@ pub struct Route {
     pub filters: Vec<Extension>,
 }
 
+impl Route {
+    /// Returns a route on which the proxy itself answers.
+    pub fn responding(name: &str, matcher: RouteMatch, status: u32, body: &'static str) -> Self {
+        Self {
+            name: name.into(),
+            matcher,
+            action: Action::Respond { status, body },
+            request_headers: HeaderEdits::default(),
+            response_headers: HeaderEdits::default(),
+            permissions: None,
+            filters: Vec::new(),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RouteMatch {
     pub path: PathMatch,

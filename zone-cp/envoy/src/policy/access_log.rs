@@ -31,6 +31,7 @@ use ursa_zone_world::proxy::PROXY;
 
 use super::{Effect, Inbound};
 use crate::{
+    encode::CALLER_ID,
     names,
     plan::{
         Cluster, Extension,
@@ -108,8 +109,8 @@ fn over(route: &Kri) -> String {
 /// condition has no value and nothing is logged.
 fn of_caller(matching: &Match) -> String {
     let id = matching.spiffe_id.as_ref().map(|id| match id.kind {
-        SpiffeIdMatchType::Exact => format!("connection.uri_san_peer_certificate == \"{}\"", id.value),
-        SpiffeIdMatchType::Prefix => format!("connection.uri_san_peer_certificate.startsWith(\"{}\")", id.value),
+        SpiffeIdMatchType::Exact => format!("{CALLER_ID} == \"{}\"", id.value),
+        SpiffeIdMatchType::Prefix => format!("{CALLER_ID}.startsWith(\"{}\")", id.value),
     });
     let sni = matching.sni.as_ref().map(|sni| format!("{SNI} == \"{}\"", sni.value));
     id.into_iter().chain(sni).collect::<Vec<_>>().join(" && ")

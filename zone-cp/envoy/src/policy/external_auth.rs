@@ -30,9 +30,6 @@ use crate::{
 };
 
 pub(crate) const FILTER: &str = "envoy.filters.http.ext_authz";
-/// Request headers that carry a caller's credentials. The authorization service must read them. So they are never removed before the check,
-/// unlike other headers that the service is allowed to overwrite.
-const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 /// Headers that describe one connection or one body. They are not sent to the authorization service.
 const OF_CONNECTION: [&str; 5] = ["connection", "upgrade", "transfer-encoding", "expect", "te"];
 /// Headers of the authorization response that are never copied into the request, even if the policy lists `*`. They describe that response
@@ -70,18 +67,6 @@ pub(crate) struct Check {
     pub(crate) at_gateway: bool,
 }
 
-/// Returns the headers that the service sets for the application, and that a caller must therefore not send.
-pub(crate) fn written_headers(conf: &ExternalAuth) -> impl Iterator<Item = &str> {
-    let is_read = |name: &str| is_requested(conf, name) || CREDENTIALS.iter().any(|read| read.eq_ignore_ascii_case(name));
-    let written = conf.response_headers.iter().map(String::as_str);
-    written.filter(move |name| *name != ALL_HEADERS && !is_read(name))
-}
-
-/// Whether `requestHeaders` lists a header by its name.
-fn is_requested(conf: &ExternalAuth, name: &str) -> bool {
-    conf.request_headers.iter().any(|read| read.eq_ignore_ascii_case(name))
-}
-
 /// Returns a filter that answers every request with 503. It asks `cluster`, which must have no hosts.
 pub(crate) fn refusal(cluster: String) -> Extension {
     Extension::new(FILTER, cluster, |cluster| {
@@ -105,7 +90,7 @@ fn closed_on_failure() -> ExtAuthz {
 }
 
 impl Check {
-    /// Returns the Envoy HTTP filter that performs this check. Remove the [`written_headers`] before it runs.
+    /// Returns the Envoy HTTP filter that performs this check. Remove the [`ExternalAuth::written_headers`] before it runs.
     pub(crate) fn filter(self) -> Extension {
         Extension::new(FILTER, self, Self::encode)
     }
@@ -116,7 +101,7 @@ impl Check {
         let withheld = OF_CONNECTION
             .iter()
             .chain([&CONTENT_TYPE.0])
-            .chain(CLAIMED_PATH.iter().filter(|name| !is_requested(conf, name)))
+            .chain(CLAIMED_PATH.iter().filter(|name| !conf.is_requested(name)))
             .filter(|_| is_http)
             .chain(CLIENT_ADDRESS.iter().filter(|_| self.at_gateway));
         let copies_all = is_http && conf.response_headers.iter().any(|name| name == ALL_HEADERS);
@@ -151,7 +136,7 @@ impl Check {
             .map(|name| (name, "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"));
         let added = ORIGINAL_REQUEST.into_iter().chain(client.filter(|_| self.at_gateway));
         let names = &self.conf.request_headers;
-        let reads_type = names.is_empty() || is_requested(&self.conf, ALL_HEADERS) || is_requested(&self.conf, CONTENT_TYPE.0);
+        let reads_type = names.is_empty() || self.conf.is_requested(ALL_HEADERS) || self.conf.is_requested(CONTENT_TYPE.0);
         let added = added.chain(reads_type.then_some(CONTENT_TYPE));
         let added = added.map(|(key, value)| HeaderValue {
             key: key.into(),

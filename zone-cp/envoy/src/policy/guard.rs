@@ -14,8 +14,10 @@ pub(crate) struct Guard {
     pub(crate) filters: Vec<Extension>,
     /// Whether a filter decides by the path, so that the listener must normalize paths.
     pub(crate) reads_paths: bool,
-    /// Whether the filters must be in the listener, because the listener has to wait for their secrets.
+    /// Whether the filters must be in the listener: it has to wait for their secrets, or this Envoy cannot run them in a route.
     pub(crate) needs_listener: bool,
+    /// The request headers that the filters set for the application.
+    pub(crate) written_headers: Vec<String>,
     /// A message for each way in which the guard differs from what its policy seems to ask for.
     pub(crate) warnings: Vec<String>,
 }

@@ -26,10 +26,10 @@ use crate::{
         Extension,
         route::{PathMatch, RouteMatch},
     },
-    policy::matches::route_matches,
 };
 
 mod claims;
+mod rules;
 
 const FILTER: &str = "envoy.filters.http.jwt_authn";
 /// A dummy Ed25519 public key. It is not on the curve, so no signature is valid for it. It is added to every JWT key set, because Envoy
@@ -86,26 +86,14 @@ pub(crate) fn guard(conf: Conf, sets: &KeySets, title: &str, is_http: bool) -> B
     if !is_http {
         return Err(Refusal::NotHttp("its MeshJWT".into()));
     }
-    let mut rules: Vec<(RouteMatch, TokenNeed, Vec<String>)> = Vec::new();
-    for requirement in conf.requirements.unwrap_or_default() {
-        let all = vec![RouteMatch::all(PathMatch::Prefix("/".into()))];
-        let matches = match requirement.matches.is_empty() {
-            true => all,
-            false => requirement.matches.iter().flat_map(route_matches).collect(),
-        };
-        rules.extend(
-            matches
-                .into_iter()
-                .map(|matching| (matching, requirement.token, requirement.providers.clone())),
-        );
-    }
+    let mut rules = rules::of(conf.requirements.unwrap_or_default());
     if rules.iter().any(|(matching, ..)| matching.looks_at_path()) {
         guard.reads_paths = true;
         let unclear = RouteMatch::all(PathMatch::Regex(UNCLEAR_PATH.into()));
         rules.insert(0, (unclear, TokenNeed::Required, vec![NOBODY.into()]));
     }
-    rules.push((RouteMatch::all(PathMatch::Prefix("/".into())), TokenNeed::Required, Vec::new()));
     let written = providers.iter().flat_map(|(provider, _)| &provider.claims_to_headers);
+    guard.written_headers = written.clone().map(|claim| claim.header.clone()).collect();
     // Remove forged claim headers here, because Envoy does that itself only from version 1.40.
     guard
         .filters
@@ -134,9 +122,8 @@ fn readable(set: &str) -> String {
 struct Authentication {
     /// The providers, each with its key set.
     providers: Vec<(Provider, String)>,
-    /// The token requirements in order, each as (request match, whether a token is needed, accepted providers). The first rule that matches
-    /// a request applies. An empty list of providers accepts all providers.
-    rules: Vec<(RouteMatch, TokenNeed, Vec<String>)>,
+    /// The token requirements in order. The first rule that matches a request applies.
+    rules: Vec<rules::Rule>,
 }
 
 impl Authentication {

@@ -43,6 +43,7 @@ mod rate_limit;
 pub mod retry;
 mod timeout;
 pub(super) mod trace;
+pub(crate) mod variants;
 
 pub use ursa_policy::{http_route, tcp_route};
 

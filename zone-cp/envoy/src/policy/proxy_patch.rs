@@ -274,7 +274,14 @@ impl Original<'_> {
         }
         let unchanged = self.encoded.clone().filter(|_| by.is_empty());
         let version = self.encoded.as_ref().map(|resource| resource.version.as_ref());
-        let encode = |message: DynamicMessage| changed(self.kind, &self.name, &(version, self.added, because), message.encode_to_vec());
+        let encode = |mut message: DynamicMessage| {
+            let is_named = self.kind == XdsType::Listener && sets_server_name(&because) && filters::use_server_name(&mut message);
+            let inputs = (version, self.added, &because);
+            match is_named {
+                true => changed(self.kind, &self.name, &(inputs, "server name"), message.encode_to_vec()),
+                false => changed(self.kind, &self.name, &inputs, message.encode_to_vec()),
+            }
+        };
         Patched {
             resource: now.map(|message| unchanged.unwrap_or_else(|| encode(message))),
             by,
@@ -292,6 +299,12 @@ impl Original<'_> {
         let alone = by.iter().filter(|_| (2..=MAX_ALONE).contains(&by.len())).filter_map(without);
         alone.chain(self.encoded.clone().filter(|_| !by.is_empty())).collect()
     }
+}
+
+/// Whether modifications may set a `serverName`, and do not ask for the application's `server` header themselves.
+fn sets_server_name(modifications: &[&Modification]) -> bool {
+    let written = serde_json::to_string(modifications).unwrap_or_default();
+    (written.contains("serverName") || written.contains("server_name")) && !written.contains("PASS_THROUGH")
 }
 
 /// Returns a string field of a message, or an empty text if it is missing.

@@ -42,6 +42,17 @@ impl PublicCa {
         params.signed_by(&key, &self.issuer).unwrap().pem() + &key.serialize_pem()
     }
 
+    /// Issues a certificate with these URIs. Returns it and its key as PEM.
+    pub fn issue_uris(&self, uris: &[String]) -> (String, String) {
+        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        params.subject_alt_names = uris
+            .iter()
+            .map(|uri| rcgen::SanType::URI(uri.as_str().try_into().unwrap()))
+            .collect();
+        params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
+        (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
+    }
+
     /// Starts TLS on a connection. The server must have a certificate from this CA for `name`.
     pub async fn connect(&self, stream: TcpStream, name: &str) -> Result<TlsStream<TcpStream>, String> {
         let mut roots = RootCertStore::empty();

@@ -243,6 +243,14 @@ impl Zone {
         self.issue_from(&ca(&self.name), proxy, workload);
     }
 
+    /// Replaces the certificate and the key of a proxy.
+    pub fn replace_certificate(&mut self, proxy: &str, (chain_pem, key_pem): (String, String)) {
+        let id = ProxyId::new(MESH, proxy);
+        let mut issued = IssuedSvid::clone(self.svids.get(&id).unwrap());
+        (issued.chain_pem, issued.key_pem) = (chain_pem, key_pem);
+        self.svids.insert_mut(id, Arc::new(issued));
+    }
+
     /// Gives a proxy a certificate from the given CA.
     pub fn issue_from(&mut self, ca: &CertificateAuthority, proxy: &str, workload: &str) {
         let id = spiffe_id(&self.name, workload);

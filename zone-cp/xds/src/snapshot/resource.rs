@@ -11,6 +11,9 @@ use ursa_proto::{
 
 use super::{Name, XdsType};
 
+/// The end of the version of a resource from [`XdsResource::closed`].
+const CLOSED: &str = "-closed";
+
 /// One encoded xDS resource with its name and version. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct XdsResource(Arc<Encoded>);
@@ -39,6 +42,16 @@ impl XdsResource {
     /// Whether another clone of this resource exists.
     pub fn is_shared(&self) -> bool {
         Arc::strong_count(&self.0) > 1
+    }
+
+    /// Returns the fallback for this resource whose `message` refuses requests in place of the guards.
+    pub fn closed(&self, kind: XdsType, message: Vec<u8>) -> Self {
+        Self::new(kind, &self.name, format!("{}{CLOSED}", self.version).into(), message)
+    }
+
+    /// Whether this resource is a fallback from [`Self::closed`].
+    pub fn is_closed(&self) -> bool {
+        self.version.ends_with(CLOSED)
     }
 
     pub fn new(kind: XdsType, name: &str, version: Arc<str>, message: Vec<u8>) -> Self {

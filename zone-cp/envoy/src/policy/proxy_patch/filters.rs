@@ -1,5 +1,6 @@
 //! Applies modifications inside a listener or route configuration: to network filters, HTTP filters and virtual hosts.
 
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::ServerHeaderTransformation;
 use ursa_model::{
     envoy::{self, DynamicMessage, Field, ReflectMessage},
     kind::mesh_proxy_patch::{Change, FilterMatch, Operation, VirtualHostMatch},
@@ -36,6 +37,25 @@ pub(super) fn of_http(listener: &mut DynamicMessage, change: &Change<FilterMatch
         }
     }
     Ok(())
+}
+
+/// Makes each HTTP chain that has a `server_name` send it in place of the application's `server` header. Returns whether a chain changed.
+pub(super) fn use_server_name(listener: &mut DynamicMessage) -> bool {
+    const MODE: &str = "server_header_transformation";
+    let passes = Field::EnumNumber(ServerHeaderTransformation::PassThrough.into());
+    let is_unused =
+        |manager: DynamicMessage| !text(&manager, "server_name").is_empty() && manager.get_field_by_name(MODE).as_deref() == Some(&passes);
+    let overwrite = |manager: &mut DynamicMessage| {
+        manager.clear_field_by_name(MODE);
+        Ok(())
+    };
+    let mut is_changed = false;
+    for chain in list(listener, "filter_chains").iter_mut().filter_map(Field::as_message_mut) {
+        for filter in list(chain, "filters").iter_mut().filter_map(Field::as_message_mut) {
+            is_changed |= unpack(filter).is_ok_and(is_unused) && in_config(filter, overwrite).is_ok();
+        }
+    }
+    is_changed
 }
 
 /// Unpacks a filter's `typed_config`.

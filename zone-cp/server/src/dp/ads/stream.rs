@@ -427,14 +427,16 @@ impl<'a> StreamTask<'a> {
                     self.progress.refusals.insert(kind, message.clone());
                     metrics.nacked(kind);
                     insights.count(self.proxy, kind, Count::Nacked);
-                    let has_other = |name: &String| {
-                        let snapshot = self.built.as_ref().map(|built| &built.snapshot);
-                        let others = snapshot.and_then(|snapshot| snapshot.fallbacks.get(&(kind, name.clone())));
-                        others.is_some_and(|others| !others.is_empty())
+                    let last_fallback = match (&names[..], &self.built) {
+                        ([name], Some(built)) => built.snapshot.fallbacks.get(&(kind, name.clone())).and_then(|all| all.last()),
+                        _ => None,
                     };
                     let mut refusal = in_words(kind, &names, &message);
-                    if names.len() == 1 && names.iter().all(has_other) {
+                    if let Some(last) = last_fallback {
                         refusal += "; it is sent again without what a MeshProxyPatch or MeshAccessLog added";
+                        if last.is_closed() {
+                            refusal += "; if a guard is the cause, its requests get 503";
+                        }
                     }
                     self.lag.refusal = Some(refusal.as_str().into());
                     self.server.record_event(self.proxy, Reason::ConfigRefused, refusal);
