@@ -115,17 +115,15 @@ impl Files {
         Ok(Input { documents, skipped })
     }
 
-    /// Returns the resources of `sources` in the order of [`Files::in_order`], and a message for each empty text, each broken link and each
-    /// Kustomization that would give other resources.
+    /// Returns the resources of `sources` in the order of [`Files::in_order`], and a message for each empty text and each broken link.
+    /// Fails if a Kustomization would give other resources.
     fn read(&self, sources: &Sources, kinds: &Kinds, mesh: &str) -> Result<(Vec<Document>, Vec<String>)> {
         let variables = variables(&self.variables)?;
         let (mut all, mut gaps): (Vec<Document>, _) = (Vec::new(), sources.broken_links.clone());
-        gaps.extend(
-            sources
-                .kustomizations
-                .iter()
-                .filter_map(|file| kustomization::gap(file, &sources.files)),
-        );
+        let mut kustomizations = sources.kustomizations.iter();
+        if let Some(difference) = kustomizations.find_map(|file| kustomization::difference(file, &sources.files)) {
+            return Err(Error::usage(difference));
+        }
         for file in sources.other_files.iter().filter(|file| sources::has_second_ending(file)) {
             warn(&format!(
                 "{} is not read: its name does not end with .yaml, .yml or .json",
@@ -151,6 +149,13 @@ impl Files {
                     )));
                 }
             }
+        }
+        let is_used = |name: &str| {
+            let mut places = sources.texts.iter().flat_map(|(_, text)| text.split("{{").skip(1));
+            places.any(|place| place.split_once("}}").is_some_and(|(found, _)| found.trim() == name))
+        };
+        for name in variables.keys().filter(|name| !is_used(name)) {
+            warn(&format!("--var {name} has no effect: no file has `{{{{ {name} }}}}`"));
         }
         if all.is_empty() {
             return Err(Error::usage("the input contains no resource"));
@@ -190,7 +195,12 @@ fn variables(flags: &[String]) -> Result<BTreeMap<String, String>> {
             let (name, value) = part
                 .split_once('=')
                 .ok_or_else(|| Error::usage(format!("--var {part:?} is not NAME=VALUE")))?;
-            all.insert(name.trim().to_owned(), value.to_owned());
+            if all
+                .insert(name.trim().to_owned(), value.to_owned())
+                .is_some_and(|earlier| earlier != value)
+            {
+                warn(&format!("--var {name} is given with different values: the last one applies"));
+            }
         }
     }
     Ok(all)
@@ -326,7 +336,7 @@ fn identify(value: Value, origin: &str, kinds: &Kinds, mesh: &str) -> Result<Doc
             cause.as_deref().unwrap_or("`type` is missing, such as `type: MeshTimeout`"),
         ));
     }
-    let kind = kinds.find(&word)?.clone();
+    let kind = kinds.of_document(&word)?.clone();
     if name.is_empty() {
         return Err(Error::usage(format!("`name` is missing in this {}", kind.name)));
     }

@@ -1,5 +1,6 @@
 //! The resource types of a control plane, and their lookup by name, plural or short name: `MeshTimeout`, `meshtimeouts`, `mt`.
 use serde::Deserialize;
+use ursa_api::kuma_2;
 pub(crate) use ursa_client::part;
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::{Error, Exit, Result};
@@ -142,6 +143,20 @@ fn plain(word: &str) -> String {
         .collect()
 }
 
+/// Fails if a word names a kind that only Kuma 2 has.
+fn refuse_kuma_2(word: &str) -> Result<()> {
+    let word = plain(word);
+    match kuma_2::KINDS
+        .iter()
+        .find(|(path, name, _)| plain(path) == word || plain(name) == word)
+    {
+        Some((_, name, now)) => Err(Error::usage(format!(
+            "{name} is a kind of Kuma 2 that was replaced by {now}; `ursactl types` lists all types of this version"
+        ))),
+        None => Ok(()),
+    }
+}
+
 impl Kinds {
     pub(crate) fn read(client: &mut Client) -> Result<Self> {
         let mut answer = client.get("/_resources")?;
@@ -174,6 +189,15 @@ impl Kinds {
         &self.0
     }
 
+    /// Finds the type of a resource in a file. There, `Timeout` is the kind of Kuma 2, and not short for MeshTimeout.
+    pub(crate) fn of_document(&self, word: &str) -> Result<&Kind> {
+        let kind = self.find(word)?;
+        if kind.name != word && kuma_2::KINDS.iter().any(|(_, name, _)| *name == word) {
+            refuse_kuma_2(word)?;
+        }
+        Ok(kind)
+    }
+
     /// Finds the type that a word on the command line refers to.
     pub(crate) fn find(&self, word: &str) -> Result<&Kind> {
         let wanted = plain(word);
@@ -196,6 +220,7 @@ impl Kinds {
         if let Some(kind) = called(&wanted).or_else(of_mesh) {
             return Ok(kind);
         }
+        refuse_kuma_2(word)?;
         let likeness = |kind: &Kind| {
             kind.words()
                 .iter()
@@ -225,6 +250,9 @@ impl Kinds {
                 let parts: Vec<&str> = word.split('/').collect();
                 match parts.as_slice() {
                     [kind, name] if !name.is_empty() => Ok(target(self.find(kind)?, mesh, Some(name))),
+                    [kind, _, _] if !self.find(kind)?.is_in_mesh() => Err(Error::usage(format!(
+                        "{word:?} names a mesh, but this type belongs to none: write TYPE/NAME"
+                    ))),
                     [kind, mesh, name] if !mesh.is_empty() && !name.is_empty() => Ok(target(self.find(kind)?, mesh, Some(name))),
                     _ => Err(Error::usage(format!("{word:?} is not TYPE/NAME, as all the others must be too"))),
                 }

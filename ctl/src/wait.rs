@@ -35,6 +35,9 @@ pub(crate) struct Wait {
 /// Reads `90s`, `5m`, `1h` or `2d`.
 pub(crate) fn duration(text: &str) -> std::result::Result<Duration, String> {
     const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
+    if text.trim().ends_with('M') {
+        return Err("M can mean minutes or months: write minutes as 1m, and a month as 30d".to_owned());
+    }
     let text = text.trim().to_ascii_lowercase();
     let found = UNITS
         .iter()
@@ -193,10 +196,10 @@ mod tests {
 
     #[test]
     fn durations_have_a_unit() {
-        for (text, seconds) in [("90s", 90), (" 5M ", 300), ("24h", 86_400), ("30d", 2_592_000)] {
+        for (text, seconds) in [("90s", 90), (" 5m ", 300), ("24H", 86_400), ("30d", 2_592_000)] {
             assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
-        for wrong in ["", "5", "s", "-1s", "1.5h", "99999999999999999999d", "9999999999999999999d"] {
+        for wrong in ["", "1M", "5", "s", "-1s", "1.5h", "99999999999999999999d", "9999999999999999999d"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
     }

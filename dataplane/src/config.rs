@@ -268,6 +268,9 @@ impl RunArgs {
     fn overrides(&self) -> Value {
         let given = |value: &Option<String>| value.clone().filter(|value| !value.is_empty());
         let variables: BTreeMap<_, _> = self.dataplane_var.iter().cloned().collect();
+        for (key, _) in self.dataplane_var.iter().filter(|(key, value)| variables.get(key) != Some(value)) {
+            eprintln!("warning: --dataplane-var {key} is given with different values: the last one applies");
+        }
         json!({
             "name": given(&self.name),
             "mesh": given(&self.mesh),

@@ -60,6 +60,9 @@ pub enum Command {
     TakeOver(TakeOver),
 }
 
+/// Key in the dynamic metadata of a sidecar that reports whether its machine redirects all outbound connections.
+const REPORTS_CAPTURE: &str = "ursa.reportsCapture";
+
 const AFTER_RUN: &str = "\
 Who the proxy is, one of:
   --dataplane-file FILE    brings its own Dataplane (a VM); mesh and name are in it
@@ -151,6 +154,8 @@ pub fn spec(config: &Config, redirection: &Redirection) -> Result<ProxySpec, Err
         ipv6: config.ipv6_enabled,
         max_memory_bytes: config.max_memory_bytes,
         transparent_proxy: redirection.transparent_proxy.clone(),
+        captures_all: || ursa_redirect::Machine::default().captures_all(),
+        dynamic_metadata: [(REPORTS_CAPTURE.to_owned(), "true".to_owned())].into(),
         dns_port: redirection.dns_port,
         ..ProxySpec::new(mesh, name)
     })

@@ -1,6 +1,6 @@
 //! Reads how traffic is redirected to this proxy, from Kuma's transparent proxy configuration.
 //!
-//! Missing settings keep Kuma's defaults. Settings that concern only the installation of the rules are accepted and ignored.
+//! Missing settings keep Kuma's defaults. Settings that concern only the installation of the rules are accepted, and named in a warning.
 //! Source: kuma-dp, `app/kuma-dp/cmd/run.go` and `pkg/transparentproxy/config/config.go`.
 use std::path::Path;
 
@@ -112,6 +112,13 @@ fn apply(proxy: &mut TransparentProxy, text: &str, from: &str) -> Result<Given, 
     if !document.is_object() && !document.is_null() {
         return Err(invalid("it has no keys, such as `redirect`".to_owned()));
     }
+    let unused = unused(&document, "");
+    if !unused.is_empty() {
+        eprintln!(
+            "warning: these settings of the transparent proxy from {from} have no effect on the sidecar: {}",
+            unused.join(", ")
+        );
+    }
     if let Some(mode) = present(&document["ipFamilyMode"]) {
         proxy.ip_family_mode = match mode.as_str().map(str::to_lowercase).as_deref() {
             Some("" | "dualstack") => IpFamilyMode::DualStack,
@@ -127,6 +134,20 @@ fn apply(proxy: &mut TransparentProxy, text: &str, from: &str) -> Result<Given, 
         proxy.redirect.vnet.networks = networks.iter().filter_map(|network| network.as_str().map(str::to_owned)).collect();
     }
     direction("dns")
+}
+
+/// Returns the paths of the values that [`apply`] does not read. `path` is the path of `value`.
+fn unused(value: &Value, path: &str) -> Vec<String> {
+    match (value, Vec::from_iter(path.split('/').skip(1)).as_slice()) {
+        (Value::Null, _)
+        | (_, ["ipFamilyMode"] | ["redirect", "inbound" | "outbound" | "dns", "enabled" | "port"])
+        | (Value::Array(_), ["redirect", "vnet", "networks"]) => Vec::new(),
+        (Value::Object(fields), _) => fields
+            .iter()
+            .flat_map(|(key, value)| unused(value, &format!("{path}/{key}")))
+            .collect(),
+        (_, keys) => vec![keys.join(".")],
+    }
 }
 
 fn given(flow: &Value) -> Result<Given, String> {
@@ -233,5 +254,11 @@ mod tests {
         assert!(problem("redirect: {dns: {enabled: 1}}").ends_with("`redirect.dns.enabled` is 1, not true or false"));
         assert!(problem("{redirect: ").contains("the command line"));
         assert!(problem("- a\n- b").contains("no keys"));
+    }
+
+    #[test]
+    fn settings_without_effect_are_named() {
+        let settings = json!({"ipFamilyMode": "ipv4", "redirect": {"dns": false, "inbound": {"enabled": true, "prot": 1}}});
+        assert_eq!(unused(&settings, ""), ["redirect.dns", "redirect.inbound.prot"]);
     }
 }

@@ -215,6 +215,10 @@ async fn applications_on_two_machines_call_each_other_by_name() {
     let (status, body) = web.get("http://127.0.0.1/");
     assert_eq!((status, body.contains("x-request-id")), (200, false), "{body}");
 
+    let closed = json!({"type": "MeshPassthrough", "mesh": "default", "name": "closed", "spec": {"default": {"passthroughMode": "None"}}});
+    let path = "/meshes/default/meshpassthroughs/closed";
+    let answer = ask(&zone, &at("zone"), "PUT", path, &closed);
+    assert!(answer.contains("blocks nothing at api, web:"), "{answer}");
     let everything = [
         "transparent-proxy",
         "install",
@@ -225,6 +229,10 @@ async fn applications_on_two_machines_call_each_other_by_name() {
         SIDECAR,
     ];
     done(web.command(program("dataplane")).args(everything));
+    let health = async || ask(&zone, &at("zone"), "GET", "/_health", &Value::Null);
+    let reported = wait::Wait::new("only the other machine fails the check").deadline(std::time::Duration::from_secs(60));
+    reported.for_state(health, |report| report.contains("blocks nothing at api:")).await;
+    ask(&zone, &at("zone"), "DELETE", path, &Value::Null);
     done(web.command(program("dataplane")).args(["transparent-proxy", "dns", "on"]));
     let mut command = zone.command("python3");
     command.args(["-c", OUTSIDE, &CONTROL_PLANE.to_string()]);

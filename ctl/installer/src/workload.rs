@@ -298,7 +298,12 @@ pub(crate) fn redirect_to(workloads: &[Workload]) -> Result<()> {
 fn redirect(workloads: &[Workload], flags: &[&str]) -> Result<()> {
     let program = format!("{PROGRAMS}/dataplane");
     match redirection(workloads) {
-        Some(settings) => {
+        Some(mut settings) => {
+            // Keep an operator's `--capture-all`, because a MeshPassthrough blocks nothing without it.
+            let installed = std::fs::read_to_string(format!("{CONFIGURATION}/redirect.yaml")).unwrap_or_default();
+            if ursa_runtime::document::from_yaml(&installed).is_ok_and(|installed| installed["capture_all"] == true) {
+                settings["capture_all"] = true.into();
+            }
             let install = [&["transparent-proxy", "install", "--config", "-"], flags].concat();
             system::run_with(&program, &install, &settings.to_string()).map(drop)
         }

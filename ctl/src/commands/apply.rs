@@ -214,6 +214,9 @@ impl Apply {
         let (mut client, mesh) = self.place.open()?;
         let shows_plan = self.plan.as_deref() == Some("");
         let is_dry = shows_plan || self.dry_run.is_on();
+        if is_dry {
+            self.waves.preview(&mut client)?;
+        }
         let Steps {
             all: steps,
             pruned,
@@ -243,6 +246,16 @@ impl Apply {
         let mut failed = Vec::new();
         let all = steps.len();
         for step in &steps {
+            // The control plane has warned already if the document was in a dry run's preview.
+            if let Some(stored) = step
+                .before
+                .as_ref()
+                .filter(|_| !(step.needs_write() || (is_dry && step.after.is_some())))
+            {
+                for warning in crate::validation::of_unchanged(&step.document.value, stored) {
+                    warn(&format!("{}: {warning}", step.title()));
+                }
+            }
             let done = if is_dry {
                 Ok((step.plan(), step.shown()?))
             } else if !step.needs_write() {

@@ -70,6 +70,7 @@ impl Delete {
             return Err(Error::usage(format!("name what to delete: `ursactl delete {} NAME`", kind.path)));
         }
         if self.dry_run.is_on() {
+            self.waves.preview(&mut client)?;
             return self.preview(&mut client, &targets);
         }
         let changeset = changeset(&targets);

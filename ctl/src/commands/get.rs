@@ -14,7 +14,7 @@ use crate::health;
 use crate::kinds::{Kinds, Target, part};
 use crate::resource::{self, meta};
 use crate::table::{Cell, Table};
-use crate::terminal::{Paint, note, print, print_data, width};
+use crate::terminal::{Paint, note, print, print_data, warn, width};
 use crate::views;
 
 #[derive(Args, Clone, Debug, Default)]
@@ -114,6 +114,7 @@ pub(super) fn filters(selectors: &[String]) -> Result<Vec<String>> {
     let filter = |text: &str| {
         let (name, value) = text
             .split_once('=')
+            .filter(|(name, _)| !name.trim().is_empty() && !name.contains(['!', '<', '>']))
             .ok_or_else(|| Error::usage(format!("--selector {text:?} is not LABEL=VALUE")))?;
         // kubectl also accepts `==`.
         let value = value.strip_prefix('=').unwrap_or(value);
@@ -128,6 +129,17 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
         return watch(client, targets, shown);
     }
     let mut query = filters(&shown.selector)?;
+    for target in targets.iter().filter(|target| target.name.is_some()) {
+        if !query.is_empty() {
+            return Err(Error::usage("--selector filters a list: leave out the selector or the name"));
+        }
+        if shown.all_meshes && target.kind.is_in_mesh() {
+            warn(&format!(
+                "--all-meshes has no effect with a name: only mesh {} is read",
+                target.mesh
+            ));
+        }
+    }
     query.extend(revision.map(|revision| format!("revision={}", part(revision))));
     let query = if query.is_empty() {
         String::new()

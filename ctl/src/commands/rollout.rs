@@ -8,6 +8,7 @@ use ursa_api::history::Name;
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_model::kind::rollout::{Phase, RolloutStatus};
+use ursa_rollout::waves;
 
 use super::apply::warnings;
 use crate::access::InMesh;
@@ -68,8 +69,14 @@ impl Watch {
         request["minCalls"] = json!(self.min_calls);
         request["ignore"] = self.ignore.iter().map(|gate| gate.to_ascii_lowercase()).collect();
         request["name"] = json!(self.rollout_name.as_deref().unwrap_or_default());
+        let text = request["waves"].as_str().unwrap_or_default();
+        // A control plane of 0.5 takes any wave with the word `rest` for all zones.
+        waves::check_form(text).map_err(invalid_waves)?;
         let answer = client.call(Method::POST, path, Some(&request))?.body;
         warnings(&answer);
+        if let Err(error) = show_waves(client, text) {
+            warn(&format!("the rollout has begun, but its waves cannot be listed: {error}"));
+        }
         let name = meta(&answer).name;
         if self.follow {
             return follow(client, mesh, name);
@@ -80,7 +87,31 @@ impl Watch {
     }
 }
 
+fn invalid_waves(why: waves::Error) -> Error {
+    Error::failed(format!("--rollout: {why}"))
+}
+
+/// Prints each wave with its zones.
+fn show_waves(client: &mut Client, text: &str) -> Result<()> {
+    let listed = client
+        .list("/zones", usize::MAX)
+        .map_err(|error| error.about("the zones of --rollout"))?;
+    let mut zones = waves::Zones::new();
+    for zone in &listed {
+        zones.insert(meta(zone).name.to_owned(), typed(&zone["labels"]).unwrap_or_default());
+    }
+    for line in waves::list(&waves::parse_among(text, &zones).map_err(invalid_waves)?, &zones) {
+        note(&safe(&line));
+    }
+    Ok(())
+}
+
 impl InWaves {
+    /// Checks and prints the waves of `--rollout`, for a dry run or a plan.
+    pub(crate) fn preview(&self, client: &mut Client) -> Result<()> {
+        self.rollout.as_ref().map_or(Ok(()), |text| show_waves(client, text))
+    }
+
     /// Returns the query string for a direct write, which does not use a rollout: `?force=true` with `--force`, and otherwise empty.
     pub(crate) fn query(&self) -> &'static str {
         if self.force { "?force=true" } else { "" }

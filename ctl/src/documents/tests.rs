@@ -305,6 +305,10 @@ fn pruning_skips_a_kustomization_only_if_it_lists_what_was_read() {
     assert_eq!(names(&with(plain).unwrap().documents), "abc");
     for (text, wanted) in [
         ("resources: [a.yaml, ../base]\n", "lists \"../base\""),
+        ("resources: [a.yaml, sub]\n", "b.yaml, and"),
+        ("resources: [a.yaml, b.yaml]\n", "c.yaml, and"),
+        ("resources:\n# - a.yaml\n", "leaves out"),
+        ("kind: Kustomization\n", "leaves out"),
         ("namePrefix: x\n", "has `namePrefix`"),
         ("resources: [\n", "cannot be read"),
     ] {

@@ -112,6 +112,11 @@ impl<'a> Parser<'a> {
         }
         let mut steps = Vec::new();
         loop {
+            // As in kubectl, empty brackets select the first item.
+            if self.accept("[]") {
+                steps.push(Step::Union(vec![Step::Index(0)]));
+                continue;
+            }
             if self.accept("[") {
                 let mut selectors = vec![self.selector(depth)?];
                 while self.accept(",") {

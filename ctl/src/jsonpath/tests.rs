@@ -11,6 +11,7 @@ const DATA: &str = r#"{"total": 3, "items": [
 /// Templates for which kubectl prints the same text.
 const AS_KUBECTL: &[(&str, &str)] = &[
     ("{.items[*].name}", "a b ç"),
+    ("{.items[].name}", "a"),
     ("total: { $.total }!", "total: 3!"),
     ("{.items[0].spec.ports}", r#"[{"port":80},{"port":443}]"#),
     ("{.items[-1].name}{.items[*].missing.field}", "ç"),

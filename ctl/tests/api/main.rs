@@ -13,6 +13,7 @@ mod mock;
 mod prune;
 mod rollouts;
 mod versions;
+mod words;
 
 use bed::Bed;
 use mock::types;

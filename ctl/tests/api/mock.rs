@@ -92,6 +92,10 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
         ("GET", "/meshes/default/rollouts") => (StatusCode::OK, json!({"items": api.rollouts})),
         ("GET", "/_resources") => (StatusCode::OK, types()),
         ("GET", "/events") => (StatusCode::OK, json!({"items": [], "next": null})),
+        ("GET", "/zones") => {
+            let zones = json!([{"name": "east", "labels": {"env": "test"}}, {"name": "north"}, {"name": "west"}]);
+            (StatusCode::OK, json!({"total": 3, "items": zones}))
+        }
         ("GET", "/zones/_applied") => {
             let zones = json!([{"name": "east", "online": true, "reports": true, "applied": !uri.to_string().contains("revision=2&")}]);
             (StatusCode::OK, json!({"revision": 1, "zones": zones}))

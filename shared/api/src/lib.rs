@@ -14,6 +14,7 @@ pub mod history;
 pub mod in_effect;
 pub mod index;
 pub mod inspect;
+pub mod kuma_2;
 pub mod lists;
 pub mod owned;
 pub mod tokens;

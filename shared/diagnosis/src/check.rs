@@ -26,12 +26,14 @@ use crate::{
 };
 
 mod identities;
+mod mistaken_labels;
 mod of_zones;
 pub mod plane;
 pub mod production;
 mod reachable;
 mod rewrites;
 pub mod tokens;
+pub mod zone_secrets;
 
 pub use identities::unready_identities;
 pub use of_zones::ZoneChecks;
@@ -140,6 +142,10 @@ pub fn of(evidence: &Evidence) -> Report {
         ("reachable-backends", reachable::findings(evidence)),
         ("objects", crate::objects::findings(evidence)),
         ("identities", identities::findings(evidence)),
+        ("authorization", crate::why::authorizers::void_checks(evidence)),
+        ("zone-secrets", zone_secrets::findings(evidence)),
+        ("disclosed-secrets", zone_secrets::disclosed(evidence)),
+        ("labels", mistaken_labels::findings(evidence)),
         ("rewrites", rewrites::findings(evidence)),
         ("rollouts", rollouts(evidence)),
         ("drains", drains(evidence)),
@@ -181,7 +187,7 @@ pub fn zones(zones: &[Named]) -> Vec<Finding> {
             Finding::new(
                 Verdict::Failed,
                 message,
-                format!("Start its control plane; `ursactl events zone {name}` says what happened"),
+                format!("Start its control plane; `ursactl events zone {name}` says what happened, such as a refused token"),
             )
         }
     };

@@ -7,6 +7,7 @@
 //! | `faults.ursa.io/handshakes-8080` | `failing` | the sidecar |
 //! | `faults.ursa.io/address` | `lost` | the sidecar |
 //! | `faults.ursa.io/collector` | `failing` | the sidecar |
+//! | `ursa.io/redirected` | `all`; this is no fault | the sidecar |
 //!
 //! They are labels and not fields of the spec, so the user's own readiness fields stay as written, and earlier versions accept them.
 
@@ -23,6 +24,8 @@ pub const DISCONNECTED: (&str, &str) = ("faults.ursa.io/proxy", "disconnected");
 pub const ADDRESS_LOST: (&str, &str) = ("faults.ursa.io/address", "lost");
 /// The label of a proxy that keeps failing to send spans, access logs or metrics to a collector, and its value.
 pub const COLLECTOR_FAILING: (&str, &str) = ("faults.ursa.io/collector", "failing");
+/// The label of a sidecar that also gets its machine's connections to addresses outside of the mesh, and its value.
+pub const CAPTURES_ALL: (&str, &str) = ("ursa.io/redirected", "all");
 
 /// Why the application behind an inbound takes no connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -63,9 +66,9 @@ fn of_ports<'a>(dataplane: &'a Resource, prefix: &'a str) -> impl Iterator<Item 
     labels.filter_map(move |(key, value)| Some((key.strip_prefix(prefix)?.parse().ok()?, value.as_str())))
 }
 
-/// Whether `key` is the key of a fault label.
+/// Whether `key` is the key of a fault label, or of [`CAPTURES_ALL`].
 pub fn is_label(key: &str) -> bool {
-    key.starts_with(PREFIX)
+    key.starts_with(PREFIX) || key == CAPTURES_ALL.0
 }
 
 /// Whether a Dataplane has the label [`DISCONNECTED`].

@@ -220,7 +220,8 @@ pub fn run(
         if config.account_token_file.is_none() {
             let (sender, phases) = ([&*spec.mesh, &spec.name, &spec.instance], beside.phases.clone());
             let (dataplane, is_redirected) = (spec.dataplane.as_deref(), spec.transparent_proxy.is_some());
-            let faults = control_plane::Faults::new(client.clone(), sender, dataplane, token.clone(), is_redirected);
+            let faults =
+                control_plane::Faults::new(client.clone(), sender, dataplane, token.clone(), is_redirected).with_capture(spec.captures_all);
             late.spawn("faults", OnExit::Ignore, |cancel| faults.run(phases, cancel));
         }
         if let Some(start) = companion {

@@ -9,7 +9,7 @@ use crate::config::{self, Config};
 use crate::machine::{Machine, PASSTHROUGH6, Protocol};
 use crate::persist::Files;
 use crate::plan::{self, Step};
-use crate::ruleset::{self, Settings, VIRTUAL_IPS};
+use crate::ruleset::{self, CAPTURE_MARK, Settings, VIRTUAL_IPS};
 use crate::table::Table;
 use crate::tools::{self, Call, Tools};
 use crate::values::User;
@@ -99,6 +99,10 @@ impl Host {
             call: self.tools.load(&ruleset::ruleset(&settings)),
             undo: None,
         });
+        match settings.capture_all {
+            true => steps.push(Step::Try(self.add_route(CAPTURE_MARK, source))),
+            false => steps.extend(self.remove_mark()),
+        }
         // A Pod, which redirects SSH too, publishes no ports. The step may fail, because it needs further kernel modules.
         if !settings.inbound.is_empty() && !config.redirect_ssh {
             steps.push(Step::Try(self.tools.load(ruleset::PUBLISHED)));
@@ -168,12 +172,9 @@ impl Host {
                 undo: (!self.has_second_loopback()).then(|| self.second_loopback("del")),
             });
         }
-        let source = source.map(|source| source.to_string());
         for range in VIRTUAL_IPS {
-            let mut arguments = vec!["route", "replace", range, "dev", "lo"];
-            arguments.extend(source.iter().flat_map(|source| ["src", source]));
             steps.push(Step::Run {
-                call: Call::new(&self.tools.ip, &arguments),
+                call: self.add_route(range, source),
                 undo: (!routed.contains(range)).then(|| self.remove_route(range)),
             });
         }
@@ -184,6 +185,18 @@ impl Host {
             });
         }
         steps
+    }
+
+    fn add_route(&self, range: &str, source: Option<Ipv4Addr>) -> Call {
+        let source = source.map(|source| source.to_string());
+        let mut arguments = vec!["route", "replace", range, "dev", "lo"];
+        arguments.extend(source.iter().flat_map(|source| ["src", source]));
+        Call::new(&self.tools.ip, &arguments)
+    }
+
+    /// Returns the step that removes the route [`CAPTURE_MARK`], if the machine has it.
+    fn remove_mark(&self) -> Option<Step> {
+        self.machine.captures_all().then(|| Step::Try(self.remove_route(CAPTURE_MARK)))
     }
 
     fn remove_route(&self, range: &str) -> Call {
@@ -229,6 +242,7 @@ impl Host {
     pub fn plan_end(&self, now: bool) -> Vec<Step> {
         let mut steps = self.files.stop(self.machine.has_systemd());
         steps.extend(self.without_files());
+        steps.extend(self.remove_mark());
         let table = if self.machine.may_change_network() {
             self.table().ok()
         } else {
@@ -258,6 +272,7 @@ impl Host {
     pub fn uninstall(&self, now: bool) -> Result<UninstallResult, Error> {
         self.check_rights()?;
         self.run(&self.files.stop(self.machine.has_systemd()))?;
+        self.run(self.remove_mark().as_slice())?;
         if let Some(table) = self.table()?.filter(|_| !now) {
             let sidecars = table.sidecars();
             // Without the kernel's reject module, calls to virtual IPs hang instead of being refused.

@@ -152,20 +152,25 @@ impl Machine {
 
     /// The ranges of virtual IPs that have a route over the loopback interface.
     pub fn routed(&self) -> BTreeSet<&'static str> {
-        let text = self.read("proc/net/route");
-        let is_routed = |range: &&str| {
-            let first = range.split('.').next().and_then(|first| first.parse::<u32>().ok());
-            text.lines().any(|line| {
-                let words: Vec<_> = line.split_whitespace().collect();
-                let number = |at: usize| words.get(at).and_then(|word| u32::from_str_radix(word, 16).ok());
-                // The kernel prints the network-order bytes as a native-endian number.
-                let of_network = |number: u32| u32::from_be_bytes(number.to_ne_bytes());
-                words.first() == Some(&"lo")
-                    && number(1).map(of_network) == first.map(|first| first << 24)
-                    && number(7).map(of_network) == Some(0xff00_0000)
-            })
+        let routes = self.loopback_routes();
+        VIRTUAL_IPS.into_iter().filter(|range| routes.contains(*range)).collect()
+    }
+
+    /// Whether all outbound connections are redirected. This needs no privileges.
+    pub fn captures_all(&self) -> bool {
+        self.loopback_routes().contains(crate::ruleset::CAPTURE_MARK)
+    }
+
+    /// Returns the destinations of the IPv4 routes over the loopback interface, such as `241.0.0.0/8`.
+    fn loopback_routes(&self) -> BTreeSet<String> {
+        let destination = |line: &str| {
+            let words: Vec<_> = line.split_whitespace().collect();
+            words.first().filter(|interface| **interface == "lo")?;
+            let number = |at: usize| words.get(at).and_then(|word| u32::from_str_radix(word, 16).ok());
+            // The kernel prints the network-order bytes as a native-endian number.
+            Some(format!("{}/{}", IpAddr::from(number(1)?.to_ne_bytes()), number(7)?.count_ones()))
         };
-        VIRTUAL_IPS.into_iter().filter(is_routed).collect()
+        self.read("proc/net/route").lines().filter_map(destination).collect()
     }
 
     /// Whether iptables-legacy has this table on this machine. `family` is `ip` or `ip6`.

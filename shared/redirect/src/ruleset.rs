@@ -12,6 +12,9 @@ use crate::values::{Addresses, Exclusion, Interface, Network, PROTOCOLS, Ports, 
 pub const TABLE: &str = "ursa";
 /// Kuma's ranges of virtual IPs, for MeshService, MeshExternalService and MeshMultiZoneService, in this order.
 pub const VIRTUAL_IPS: [&str; 3] = ["241.0.0.0/8", "242.0.0.0/8", "243.0.0.0/8"];
+/// A route that exists while all outbound connections are redirected. It tells that to the sidecar, which may not read nftables. It lies
+/// within the first range of [`VIRTUAL_IPS`], so it changes the path of no packet.
+pub(crate) const CAPTURE_MARK: &str = "241.0.0.0/32";
 
 const RULES: &str = include_str!("ursa.nft");
 /// The nft script that adds the rules for the published ports of containers to the table.

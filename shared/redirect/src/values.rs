@@ -349,7 +349,8 @@ impl FromStr for Exclusion {
         };
         let items = |text: &str| -> Vec<String> {
             let items = text.split(',').map(|item| item.trim().to_ascii_lowercase());
-            items.filter(|item| !item.is_empty() && item != "*").collect()
+            // Keep a `*` that stands beside other items, so that it is refused.
+            items.filter(|item| !item.is_empty() && text != "*").collect()
         };
         let known = |name: &String| PROTOCOLS.into_iter().find(|known| known == name).ok_or(Invalid::Exclusion);
         let mut rule = Self {
@@ -521,7 +522,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Exclusion>().unwrap().to_string(), shown, "{text}");
         }
-        for text in ["", "*", "80:", "sctp:80:1", "80:1,2", "a:b:c:d", "x:1", "80:-1"] {
+        for text in ["", "*", "80:", "80,*:1", "sctp:80:1", "80:1,2", "a:b:c:d", "x:1", "80:-1"] {
             assert!(text.parse::<Exclusion>().is_err(), "{text}");
         }
     }

@@ -59,6 +59,7 @@ async fn serve(shared: Arc<Shared>, route: Arc<Route>, request: Request) -> RawA
     if !operation.method.is_safe() {
         parameters::check_write(&call.query, &known)?;
     }
+    parameters::check_values(&call.query, &known)?;
     // A provisional view may lack the caller's role, so only the newest view denies.
     if !matches!(operation.right, Right::WriteKind(_)) || (call.basis.is_some() && call.authorize().is_err()) {
         call.refresh().await?;

@@ -2,10 +2,10 @@
 //!
 //! A wave is a list of zones, each by its name or by a label, or the word `rest`. A percentage at its end limits it to a share of the proxies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::{
-    Kind,
+    Kind, Labels,
     kind::rollout::{MAX_WAVES, Wave, percent_in},
     read::nearest,
     share::WHOLE,
@@ -16,6 +16,9 @@ use ursa_state::View;
 const REST: &str = "rest";
 /// Maximum number of names that a message lists.
 const NAMED: usize = 5;
+
+/// The labels of each zone, by its name.
+pub type Zones = BTreeMap<String, Labels>;
 
 /// Why a list of waves is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,6 +37,12 @@ pub enum Error {
     UnknownLabel(String),
     #[error("wave {0:?} adds nothing to the waves before it")]
     Repeated(String),
+    #[error(
+        "in wave {0:?}, `rest` must stand alone, and a share must come last: separate waves by semicolons, as in \"east 10%; east; rest\""
+    )]
+    Unseparated(String),
+    #[error("wave {0:?} has different labels, and would take the zones with any of them: use one label, or name the zones")]
+    SeveralLabels(String),
 }
 
 /// Parses waves, and adds `rest` if they do not end with it. A label stands for the zones that have it now.
@@ -41,9 +50,35 @@ pub enum Error {
 /// # Errors
 /// An [`Error`] that says why the list is invalid.
 pub fn parse(text: &str, view: &View) -> Result<Vec<Wave>, Error> {
+    let zones = view.list(Kind::Zone).map(|zone| (zone.name().to_owned(), zone.labels.clone()));
+    parse_among(text, &zones.collect())
+}
+
+/// Checks the form of each wave, for a caller that does not know the zones.
+///
+/// # Errors
+/// An [`Error`] that says why a wave is invalid.
+pub fn check_form(text: &str) -> Result<(), Error> {
+    separate(text).try_for_each(|text| words(text).map(drop))
+}
+
+fn separate(text: &str) -> impl Iterator<Item = &str> {
+    text.split([';', '\n']).map(str::trim).filter(|text| !text.is_empty())
+}
+
+/// Parses waves as [`parse`] does, for a caller that has a list of the zones.
+///
+/// # Errors
+/// An [`Error`] that says why the list is invalid.
+pub fn parse_among(text: &str, known: &Zones) -> Result<Vec<Wave>, Error> {
     let mut waves: Vec<Wave> = Vec::new();
-    for text in text.split([';', '\n']).map(str::trim).filter(|text| !text.is_empty()) {
-        let wave = parse_one(text, view)?;
+    for text in separate(text) {
+        let (items, percent) = words(text)?;
+        let mut zones = BTreeSet::new();
+        for item in items {
+            zones.extend(zones_of(item, known)?);
+        }
+        let wave = Wave { zones, percent };
         let adds = |zone: &str| percent_in(&waves, zone) < wave.percent;
         // Reject a wave that adds no proxies to the earlier waves. The wave `rest` lists no zones, so test it with the empty zone name,
         // which only an earlier `rest` can cover.
@@ -67,7 +102,8 @@ pub fn parse(text: &str, view: &View) -> Result<Vec<Wave>, Error> {
     Ok(waves)
 }
 
-fn parse_one(text: &str, view: &View) -> Result<Wave, Error> {
+/// Splits a wave into its names and labels, of which `rest` has none, and its percentage.
+fn words(text: &str) -> Result<(Vec<&str>, u8), Error> {
     let (list, percent) = match text.strip_suffix('%').map(str::trim_end) {
         None => (text, Some(WHOLE)),
         Some(rest) => {
@@ -80,29 +116,28 @@ fn parse_one(text: &str, view: &View) -> Result<Wave, Error> {
         .split(|c: char| c == ',' || c.is_whitespace())
         .filter(|item| !item.is_empty())
         .collect();
-    if items.is_empty() {
-        return Err(Error::NoZone(text.to_owned()));
+    let is_rest = |item: &str| item.eq_ignore_ascii_case(REST);
+    let labels: BTreeSet<&str> = items.iter().filter_map(|item| Some(item.split_once('=')?.0)).collect();
+    match items.as_slice() {
+        [] => Err(Error::NoZone(text.to_owned())),
+        [only] if is_rest(only) => Ok((Vec::new(), percent)),
+        all if all.iter().any(|item| is_rest(item) || item.contains('%')) => Err(Error::Unseparated(text.to_owned())),
+        _ if labels.len() > 1 => Err(Error::SeveralLabels(text.to_owned())),
+        _ => Ok((items, percent)),
     }
-    let mut zones = BTreeSet::new();
-    if !items.iter().any(|item| item.eq_ignore_ascii_case(REST)) {
-        for item in items {
-            zones.extend(zones_of(item, view)?);
-        }
-    }
-    Ok(Wave { zones, percent })
 }
 
-fn zones_of(item: &str, view: &View) -> Result<Vec<String>, Error> {
+fn zones_of(item: &str, zones: &Zones) -> Result<Vec<String>, Error> {
     if let Some((label, value)) = item.split_once('=') {
-        let labelled = view.list(Kind::Zone).filter(|zone| zone.label(label) == Some(value));
-        let names: Vec<String> = labelled.map(|zone| zone.name().to_owned()).collect();
+        let labelled = zones.iter().filter(|(_, labels)| labels.get(label).is_some_and(|own| own == value));
+        let names: Vec<String> = labelled.map(|(name, _)| name.clone()).collect();
         return Some(names)
             .filter(|names| !names.is_empty())
             .ok_or_else(|| Error::UnknownLabel(item.to_owned()));
     }
     // Names of zones are in lower case.
     let name = item.to_ascii_lowercase();
-    let known: Vec<&str> = view.list(Kind::Zone).map(|zone| zone.name()).collect();
+    let known: Vec<&str> = zones.keys().map(String::as_str).collect();
     match known.contains(&name.as_str()) {
         true => Ok(vec![name]),
         false => Err(Error::UnknownZone {
@@ -122,6 +157,24 @@ pub fn describe(wave: &Wave) -> String {
         WHOLE => zones,
         percent => format!("{zones} {percent}%"),
     }
+}
+
+/// Returns a line for each wave with all of its zones, such as `Wave 2: rest (north, west)`.
+pub fn list(waves: &[Wave], zones: &Zones) -> Vec<String> {
+    let line = |(index, wave): (usize, &Wave)| {
+        let is_new = |zone: &&String| percent_in(waves.get(..index).unwrap_or_default(), zone) < wave.percent;
+        let remaining = Vec::from_iter(zones.keys().filter(is_new).map(String::as_str));
+        let names = match (wave.zones.is_empty(), remaining.is_empty()) {
+            (false, _) => Vec::from_iter(wave.zones.iter().map(String::as_str)).join(", "),
+            (true, false) => format!("{REST} ({})", remaining.join(", ")),
+            (true, true) => format!("{REST} (zones that join later)"),
+        };
+        match wave.percent {
+            WHOLE => format!("Wave {}: {names}", index + 1),
+            percent => format!("Wave {}: {percent}% of {names}", index + 1),
+        }
+    };
+    waves.iter().enumerate().map(line).collect()
 }
 
 /// Lists the first few names, followed by the number of names that were left out.

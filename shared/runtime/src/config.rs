@@ -2,6 +2,7 @@
 //!
 //! Loading returns the program's configuration struct, or a list of all problems, each with the place that the value came from. No other
 //! code reads the environment. Unknown keys are errors (the structs use `deny_unknown_fields`), and secrets are printed as `***`.
+//! A variable that resembles no setting causes only a warning.
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -103,10 +104,18 @@ fn extract<C: DeserializeOwned>(layers: &mut [Layer], problems: &mut Vec<String>
             Ok(config) => return Some(config),
             Err(problem) => problem,
         };
+        // Install scripts and images set variables such as `URSA_VERSION`.
+        let is_foreign = problem
+            .unrelated_key()
+            .is_some_and(|key| layers.iter().any(|layer| layer.has_plain_variable(key)));
         // Remove the invalid value from the highest-precedence layer that has the key, because the value came from there. Skip the first
         // layer (the defaults), which the next attempt needs.
         let source = layers.iter_mut().skip(1).rev().find_map(|layer| layer.remove(&problem.path));
-        problems.push(problem.sentence(source.as_deref()));
+        match source.as_deref() {
+            // The log is not set up yet.
+            Some(variable) if is_foreign => eprintln!("warning: {variable} is no setting of this program, and has no effect"),
+            source => problems.push(problem.sentence(source)),
+        }
         source?;
     }
     None

@@ -127,10 +127,30 @@ pub(super) struct Injection {
     pub(super) warnings: Vec<String>,
 }
 
+/// Returns the mesh that the first label [`MESH`] names. `objects` has the metadata of a Pod, and then that of its namespace.
+///
+/// # Errors
+/// Kuma 2 would choose another mesh, by an annotation. Source: Kuma, `MeshOfByLabelOrAnnotation`.
+pub(super) fn chosen_mesh<'a>(objects: &[&'a kube::api::ObjectMeta]) -> Result<&'a str, String> {
+    let label = |object: &&'a kube::api::ObjectMeta| object.labels.as_ref()?.get(MESH);
+    let mesh = objects.iter().find_map(label).map_or("default", String::as_str);
+    let mut unlabelled = objects.iter().take_while(|object| label(object).is_none());
+    match unlabelled.find_map(|object| object.annotations.as_ref()?.get(MESH).filter(|meant| !meant.is_empty())) {
+        Some(meant) if meant != mesh => Err(format!(
+            "the Pod or its namespace has the annotation `{MESH}: {meant}`, but would join mesh {mesh}: make the annotation a label, or remove it"
+        )),
+        _ => Ok(mesh),
+    }
+}
+
+/// Whether a Pod's label says that it gets no sidecar.
+pub(super) fn opts_out(pod: &Pod) -> bool {
+    pod.labels().get(INJECTION).is_some_and(|value| DISABLED.contains(&value.as_str()))
+}
+
 /// Returns the changes that inject the sidecar, or `None` if the Pod stays as it is.
 pub(super) fn patch(pod: &Pod, mesh: &str, sidecar: &Sidecar, patches: &Patches) -> Result<Option<Injection>, Error> {
-    let opts_out = pod.labels().get(INJECTION).is_some_and(|value| DISABLED.contains(&value.as_str()));
-    let Some(spec) = pod.spec.as_ref().filter(|_| !opts_out) else {
+    let Some(spec) = pod.spec.as_ref().filter(|_| !opts_out(pod)) else {
         return Ok(None);
     };
     let mut warnings = warnings(pod);

@@ -219,6 +219,41 @@ fn zones_of<'a>(policy: &Policy, survey: &'a Survey) -> BTreeSet<&'a str> {
     proxies.map(|proxy| proxy.resource.zone().unwrap_or_default()).collect()
 }
 
+/// Returns each stored `externalAuth` that has `failOpen`, with the proxies that ask its service. Its title names its policy.
+pub(crate) fn failing_open(survey: &Survey) -> Vec<(Authorization, Vec<Arc<Resource>>)> {
+    let stored = [Kind::MeshTrafficPermission, Kind::MeshHTTPRoute]
+        .into_iter()
+        .flat_map(|kind| survey.list(kind));
+    let mut found = Vec::new();
+    for resource in stored.filter(|stored| !ursa_policy::select::is_shadow(stored)) {
+        for mut check in Authorization::all_of(&resource).into_iter().filter(|check| check.auth.fail_open) {
+            let Ok(policy) = Policy::parse(resource.clone()) else { continue };
+            let proxies = survey.candidates(&policy).into_iter().filter_map(|proxy| proxy.parsed());
+            let asking = proxies.filter(|proxy| {
+                let gateway = survey
+                    .gateways()
+                    .iter()
+                    .rev()
+                    .find(|(gateway, _)| ports::applies_to(gateway, proxy));
+                let gateway = gateway.filter(|_| proxy.spec.networking.gateway.is_some());
+                if let Some(target) = &check.gateway {
+                    return gateway
+                        .zip(target.labels.as_ref())
+                        .is_some_and(|((gateway, _), wanted)| gateway.resource.matches_labels(wanted));
+                }
+                let is_edge = gateway.is_some() || proxy.spec.zone_listeners().1;
+                let mut inbounds = Port::inbounds(proxy).filter(|(_, inbound)| ports::is_http(inbound.protocol()));
+                (is_edge && ports::applies_to(&policy, proxy))
+                    || inbounds.any(|(port, _)| port.is_selected_by(&policy) && !check.is_served_at(&port, survey))
+            });
+            let asking = asking.map(|proxy| proxy.resource.clone()).collect();
+            check.title = format!("{} {} of mesh {}", resource.kind(), survey.title(&resource), survey.mesh);
+            found.push((check, asking));
+        }
+    }
+    found
+}
+
 /// Returns the findings about the `externalAuth` of a MeshTrafficPermission or a MeshHTTPRoute.
 pub(super) fn findings(resource: &Resource, survey: &Survey) -> Vec<Finding> {
     let own = Authorization::all_of(resource);

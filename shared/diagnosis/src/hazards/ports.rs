@@ -130,7 +130,7 @@ impl<'a> Port<'a> {
     }
 }
 
-fn applies_to(policy: &Policy, proxy: &Parsed<Dataplane>) -> bool {
+pub(super) fn applies_to(policy: &Policy, proxy: &Parsed<Dataplane>) -> bool {
     selects(&policy.resource, policy.target.as_ref(), proxy).is_ok_and(|selected| !selected.is_empty())
 }
 

@@ -1,6 +1,12 @@
 //! Follows the call that a called proxy makes to its authorization service. Without that service's answer, a request gets 503.
 
-use ursa_model::{Kri, kind::external_auth::AuthProtocol};
+use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
+
+use ursa_model::{
+    Kind, Kri,
+    kind::{dataplane::Dataplane, external_auth::AuthProtocol},
+};
+use ursa_policy::Parsed;
 use ursa_traffic::Edge;
 
 use super::{
@@ -8,11 +14,14 @@ use super::{
     called::{ServingProxy, Target},
     follow::Call,
     guards,
-    mesh::MeshState,
+    mesh::{Connection, MeshState},
     name,
     request::Request,
 };
-use crate::hazards::Survey;
+use crate::{
+    Evidence, Verdict,
+    hazards::{self, Authorization, Survey},
+};
 
 /// Maximum number of authorization services that are followed for one port.
 pub(crate) const MAX_AUTHORIZERS: usize = 4;
@@ -21,11 +30,60 @@ pub(crate) const MAX_AUTHORIZERS: usize = 4;
 pub(super) struct Authorizer {
     pub(super) port: Kri,
     /// The policy that names the service, as in `MeshTrafficPermission ask`.
-    policy: String,
+    pub(super) policy: String,
     /// Whether requests pass if the service does not answer.
     pub(super) fails_open: bool,
     /// Whether the proxy asks by HTTP. It then passes on a 403 for its own call as the service's denial.
     is_http: bool,
+}
+
+impl Authorizer {
+    /// Finds the service that the proxies of a zone ask.
+    fn new(check: &Authorization, survey: &Survey, zone: &str) -> Option<Self> {
+        Some(Self {
+            port: check.resolve(survey, zone)?,
+            fails_open: check.auth.fail_open,
+            is_http: check.auth.protocol == AuthProtocol::Http,
+            policy: check.title.clone(),
+        })
+    }
+}
+
+/// Why a proxy gets no answer from an authorization service.
+pub(super) struct Obstacle {
+    pub(super) finding: Finding,
+    /// Whether the service refuses the proxy, and `failOpen` therefore lets every request pass.
+    pub(super) voids_check: bool,
+}
+
+/// Returns a finding for each `externalAuth` with `failOpen` whose service refuses a proxy that asks it, for `ursactl check`. It follows one
+/// connected proxy of each workload.
+pub(crate) fn void_checks(evidence: &Evidence) -> Vec<crate::Finding> {
+    let (meshes, reports, mut found) = (evidence.catalog.list(Kind::Mesh), ZoneReports::default(), Vec::new());
+    let names = meshes.iter().map(|mesh| mesh.name());
+    for mesh in names.filter(|name| evidence.mesh.as_deref().is_none_or(|wanted| wanted == *name)) {
+        let survey = Survey::new(&evidence.catalog, mesh);
+        let state = LazyCell::new(|| MeshState::new(&evidence.catalog, mesh, evidence.here.as_deref(), evidence.now));
+        for (check, proxies) in hazards::failing_open(&survey) {
+            let mut workloads = BTreeSet::new();
+            let online = proxies.into_iter().filter(|proxy| state.connection(proxy) == Connection::Online);
+            let mut distinct = online.filter(|proxy| workloads.insert(crate::evidence::caller(proxy)));
+            found.extend(distinct.find_map(|proxy| {
+                let authorizer = Authorizer::new(&check, &survey, state.zone(&proxy))?;
+                let caller = Arc::new(Parsed::parse(proxy).ok()?);
+                let call = Call {
+                    state: &state,
+                    survey: &survey,
+                    reports: &reports,
+                    caller: &caller,
+                    is_check: true,
+                };
+                let refusal = follow(&call, &caller, &authorizer).filter(|obstacle| obstacle.voids_check)?.finding;
+                Some(crate::Finding::new(Verdict::Failed, refusal.message, refusal.advice))
+            }));
+        }
+    }
+    found
 }
 
 /// A called proxy that asks authorization services.
@@ -59,22 +117,17 @@ pub(super) fn of(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, se
         return Vec::new();
     }
     let checks = guards::authorizations(survey, &state.matched(&served.proxy), &guards::port(target, served));
-    let resolved = checks.into_iter().filter_map(|check| {
-        Some(Authorizer {
-            port: check.resolve(survey, state.zone(&served.proxy.resource))?,
-            fails_open: check.auth.fail_open,
-            is_http: check.auth.protocol == AuthProtocol::Http,
-            policy: check.title,
-        })
-    });
+    let resolved = checks
+        .iter()
+        .filter_map(|check| Authorizer::new(check, survey, state.zone(&served.proxy.resource)));
     resolved.take(MAX_AUTHORIZERS).collect()
 }
 
 /// Returns a finding if the proxy `asking` cannot get an answer from an authorization service, or if that is not known.
-pub(super) fn follow(call: &Call<'_>, asking: &ServingProxy, authorizer: &Authorizer) -> Option<Finding> {
+pub(super) fn follow(call: &Call<'_>, asking: &Arc<Parsed<Dataplane>>, authorizer: &Authorizer) -> Option<Obstacle> {
     let backend = call.state.picture.destinations.port(&authorizer.port)?;
     let check = Call {
-        caller: &asking.proxy,
+        caller: asking,
         is_check: true,
         ..*call
     };
@@ -85,26 +138,30 @@ pub(super) fn follow(call: &Call<'_>, asking: &ServingProxy, authorizer: &Author
         let doubt = findings
             .into_iter()
             .find(|finding| finding.decides && finding.step != Step::Permission)?;
-        return Some(Finding {
+        let finding = Finding {
             step: Step::Authorization,
             message: format!("{subject} may not answer: {}", doubt.message),
             ..doubt
+        };
+        return Some(Obstacle {
+            finding,
+            voids_check: false,
         });
     };
     let is_denied = failed.step == Step::Permission;
+    // Only an HTTP port refuses with a 403. A TCP port closes the connection.
+    let voids_check = is_denied && authorizer.fails_open && !(authorizer.is_http && backend.port.is_http_like());
     let finding = match (is_denied, authorizer.fails_open) {
+        _ if voids_check => {
+            let message = format!(
+                "{subject} refuses the proxy that asks it, so with `failOpen` every request passes unchecked: {}",
+                failed.message
+            );
+            Finding::warning(Step::Authorization, message, "")
+        }
         (true, _) => {
             let message = format!("{subject} refuses the proxy that asks it: {}", failed.message);
-            Finding::new(
-                Step::Authorization,
-                if authorizer.fails_open && !authorizer.is_http {
-                    crate::Verdict::Warning
-                } else {
-                    failed.verdict
-                },
-                message,
-                "",
-            )
+            Finding::failed(Step::Authorization, message, "")
         }
         (false, true) => {
             let message = format!("{subject} cannot answer, so requests pass unchecked: {}", failed.message);
@@ -115,11 +172,12 @@ pub(super) fn follow(call: &Call<'_>, asking: &ServingProxy, authorizer: &Author
             Finding::failed(Step::Authorization, message, "")
         }
     };
-    Some(Finding {
+    let finding = Finding {
         advice: failed.advice.clone(),
         example: failed.example.clone(),
-        decides: is_denied,
+        decides: is_denied && !voids_check,
         is_retried: !is_denied,
         ..finding
-    })
+    };
+    Some(Obstacle { finding, voids_check })
 }

@@ -53,13 +53,18 @@ impl Call<'_> {
         findings.extend(call_path::gateway(self, target));
         let (served, of_proxies) = called::proxies(state, target);
         findings.extend(of_proxies);
-        findings.extend(permission::check(self, target, &served, request.path.as_deref()));
         let first = served.first().filter(|_| !self.is_check);
         let asked = first.map(|first| authorizers::of(state, self.survey, target, first));
         let asked = asked.unwrap_or_default();
-        if let Some(first) = first {
-            findings.extend(asked.iter().flat_map(|one| authorizers::follow(self, first, one)));
-        }
+        let obstacles = Vec::from_iter(
+            asked
+                .iter()
+                .filter_map(|one| Some((one, authorizers::follow(self, &first?.proxy, one)?))),
+        );
+        let void = obstacles.iter().filter(|(_, obstacle)| obstacle.voids_check);
+        let void = Vec::from_iter(void.map(|(one, _)| one.policy.clone()));
+        findings.extend(permission::check(self, target, &served, request.path.as_deref(), &void));
+        findings.extend(obstacles.into_iter().map(|(_, obstacle)| obstacle.finding));
         findings.extend(faults::check(self, target, &served, request));
         behind::of_target(state, self.reports, target, &served, &mut findings);
         let called = first.map(|first| CalledEnd {

@@ -44,8 +44,9 @@ pub(super) fn is_http_at(target: &Target<'_>, served: &ServingProxy) -> bool {
     }
 }
 
-/// Evaluates the guards of the port that receives a call. `matched` holds the policies of the port's proxy.
-pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served: &ServingProxy) -> Guards {
+/// Evaluates the guards of the port that receives a call. `matched` holds the policies of the port's proxy. `void` names the policies
+/// whose external authorization lets every request pass.
+pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served: &ServingProxy, void: &[String]) -> Guards {
     let (proxy, port, is_http) = (&*served.proxy, port(target, served), is_http_at(target, served));
     let checks = authorizations(survey, matched, &port);
     let mut guards = Guards {
@@ -98,6 +99,7 @@ pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served
         match check.of_service(&field, survey, zone) {
             Some((Outcome::Refused, finding)) => guards.refusal = Some(finding),
             Some((Outcome::Unchecked, finding)) => guards.gap = Some(finding),
+            _ if check.auth.fail_open && void.contains(&check.title) => {}
             Some((Outcome::Checked, _)) | None => {
                 let backend = check.auth.backend_ref;
                 let service = selected(backend.kind.as_str(), &backend.labels.unwrap_or_default());

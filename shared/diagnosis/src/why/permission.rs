@@ -100,7 +100,14 @@ impl Call<'_> {
 }
 
 /// Checks the permissions of the called proxies. `path` is the request's path as it arrives there. Returns `None` if no such proxy is known.
-pub(super) fn check(call: &follow::Call<'_>, target: &Target<'_>, served: &[ServingProxy], path: Option<&str>) -> Option<Finding> {
+/// `void` names the policies whose external authorization lets every request pass.
+pub(super) fn check(
+    call: &follow::Call<'_>,
+    target: &Target<'_>,
+    served: &[ServingProxy],
+    path: Option<&str>,
+    void: &[String],
+) -> Option<Finding> {
     let follow::Call { state, survey, caller, .. } = *call;
     let id = match state.security(caller) {
         Security::Certificate(id) => Some(id),
@@ -113,7 +120,7 @@ pub(super) fn check(call: &follow::Call<'_>, target: &Target<'_>, served: &[Serv
         path,
     };
     let decisions = served.iter().take(MAX_PROXIES);
-    let decisions = decisions.map(|served| (served, decide(state, survey, target, served, call)));
+    let decisions = decisions.map(|served| (served, decide(state, survey, target, served, call, void)));
     let (inside, outside): (Vec<_>, Vec<_>) = decisions.partition(|(_, decision)| decision.lets_in());
     let Some((first, refusal)) = outside.first() else {
         let (first, decision) = inside.first()?;
@@ -203,14 +210,14 @@ fn refused(
     }
 }
 
-fn decide(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &ServingProxy, call: Call<'_>) -> Decision {
+fn decide(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &ServingProxy, call: Call<'_>, void: &[String]) -> Decision {
     let has_identity = match state.security(&served.proxy) {
         Security::None => false,
         Security::Missing(why) => return Decision::Closed(why),
         Security::Certificate(_) => true,
     };
     let matched = state.matched(&served.proxy);
-    let guards = guards::of(survey, &matched, target, served);
+    let guards = guards::of(survey, &matched, target, served, void);
     let names_paths = |(_, conf): (_, RuleConf)| {
         let allowing = conf.allow.iter().chain(&conf.allow_with_shadow_deny).filter(|_| has_identity);
         let mut entries = conf.deny.iter().chain(allowing);

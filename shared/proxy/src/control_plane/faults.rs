@@ -1,6 +1,7 @@
 //! Watches the applications behind a sidecar's inbounds, and reports their faults to the zone control plane: `POST /faults`, an extension of
 //! Ursa. The zone then sends calls to other instances. The server side is `dp/faults.rs` in the zone control plane.
-//! The report also names a lost address of the machine, failing TLS handshakes, and failing exports to collectors.
+//! The report also names a lost address of the machine, failing TLS handshakes, and failing exports to collectors. It says
+//! whether the machine redirects all outbound connections.
 //!
 //! The addresses of the applications come from Envoy's inbound clusters. Source of the format: Envoy,
 //! `source/server/admin/clusters_handler.cc`.
@@ -65,6 +66,7 @@ struct Report {
     handshakes: Vec<u16>,
     address_lost: bool,
     collector_failing: bool,
+    captures_all: bool,
 }
 
 /// Watches and reports the faults of one sidecar.
@@ -81,6 +83,9 @@ pub(crate) struct Faults {
     /// The last readings of the failed exports, by the name of Envoy's counter. The newest is first.
     exports: VecDeque<BTreeMap<String, u64>>,
     address: Option<OwnAddress>,
+    /// Finds out whether the machine redirects all outbound connections.
+    read_capture: fn() -> bool,
+    captures_all: bool,
 }
 
 impl Faults {
@@ -101,7 +106,14 @@ impl Faults {
             exports: [BTreeMap::new()].into(),
             applications: BTreeMap::new(),
             handshakes: [BTreeMap::new()].into(),
+            read_capture: || false,
+            captures_all: false,
         }
+    }
+
+    /// Also reports whether the machine redirects all outbound connections, which `read_capture` finds out.
+    pub(crate) fn with_capture(self, read_capture: fn() -> bool) -> Self {
+        Self { read_capture, ..self }
     }
 
     /// Checks the applications while Envoy runs and does not drain, until `cancel` fires.
@@ -117,10 +129,15 @@ impl Faults {
                     if let Err(error) = self.read_envoy(&admin, checks).await {
                         debug!(%error, "Envoy's inbounds cannot be read");
                     }
+                    let is_starting = checks < CHECKS_PER_READING;
+                    if is_starting || checks.is_multiple_of(CHECKS_PER_READING) {
+                        self.captures_all = (self.read_capture)();
+                    }
                     let report = self.check().await;
-                    let is_new = confirmed.as_ref() != Some(&report);
+                    // The zone drops a report that arrives before Envoy's first connection.
+                    let is_new = confirmed.as_ref() != Some(&report) || (is_starting && report.captures_all);
                     if (is_new && retry.has_passed())
-                        || (repeat.has_passed() && (!self.applications.is_empty() || report.collector_failing))
+                        || (repeat.has_passed() && (!self.applications.is_empty() || report.collector_failing || report.captures_all))
                     {
                         repeat.renew(if report == Report::default() {
                             REPEAT_HEALTHY
@@ -197,6 +214,7 @@ impl Faults {
             },
             address_lost,
             collector_failing: !failing(&self.exports).is_empty(),
+            captures_all: self.captures_all,
         }
     }
 
@@ -227,6 +245,7 @@ impl Faults {
         let mut body = self.sender.clone();
         (body["inbounds"], body["handshakes"]) = (json!(report.inbounds), json!(report.handshakes));
         (body["addressLost"], body["collectorFailing"]) = (json!(report.address_lost), json!(report.collector_failing));
+        body["capturesAll"] = json!(report.captures_all);
         body["dataplaneToken"] = json!(self.token.get());
         let body = Bytes::from(body.to_string());
         for control_plane in self.client.control_planes_of_envoy() {

@@ -54,6 +54,8 @@ pub struct ProxySpec {
     pub max_memory_bytes: u64,
     /// How traffic is redirected to this proxy, if it is.
     pub transparent_proxy: Option<TransparentProxy>,
+    /// Finds out whether the machine redirects all outbound connections now.
+    pub captures_all: fn() -> bool,
     /// Port of our resolver for names of the mesh, if there is one.
     pub dns_port: Option<u16>,
     /// The pipe of the [`crate::call_log`], if this process reads it.
@@ -78,6 +80,7 @@ impl ProxySpec {
             ipv6: true,
             max_memory_bytes: 0,
             transparent_proxy: None,
+            captures_all: || false,
             dns_port: None,
             call_log: None,
         }

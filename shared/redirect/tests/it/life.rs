@@ -16,6 +16,8 @@ fn open_connections_survive_every_change() {
         }
     };
     lab.redirect(&format!("{INSTALL} --capture-all"));
+    let is_marked = || !lab.vm("ip route show 241.0.0.0/32").is_empty();
+    assert!(is_marked());
     check(&mut before, "install");
     let mut redirected = [
         lab.hold("peer", 0, "198.18.0.10:8080"),
@@ -27,6 +29,7 @@ fn open_connections_survive_every_change() {
         ["sidecar:15006", "sidecar:15001", "sidecar:15001"]
     );
     lab.redirect(INSTALL);
+    assert!(!is_marked());
     check(&mut before, "another install");
     check(&mut redirected, "another install");
 
@@ -64,6 +67,7 @@ fn an_install_can_be_repeated_and_removed_at_once() {
     );
     lab.redirect(INSTALL);
     assert_eq!(state(), installed);
+    lab.redirect(&format!("{INSTALL} --capture-all"));
     let _held = lab.hold("vm", APP, "241.7.9.4:80");
     lab.redirect("uninstall --now");
     assert_eq!(state(), untouched);

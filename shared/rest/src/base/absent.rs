@@ -1,32 +1,10 @@
 //! Builds a helpful error, instead of a plain 404, for two cases: a request for a resource kind that only Kuma 2 has, and a request for a
 //! subresource that a kind does not have. Ursa has all kinds of Kuma 3.0. This module does no I/O.
 
+use ursa_api::kuma_2;
 use ursa_model::Violations;
 
 use super::error::Error;
-
-/// The resource kinds of Kuma 2 that Kuma 3.0 has removed. Each entry has the kind's URL path, its name, and its replacement. Source: the
-/// descriptors of Kuma 2.14 in `pkg/core/resources/apis/mesh`.
-const KUMA_2: [(&str, &str, &str); 18] = [
-    ("circuit-breakers", "CircuitBreaker", "MeshCircuitBreaker"),
-    ("external-services", "ExternalService", "MeshExternalService"),
-    ("fault-injections", "FaultInjection", "MeshFaultInjection"),
-    ("health-checks", "HealthCheck", "MeshHealthCheck"),
-    ("meshgatewayroutes", "MeshGatewayRoute", "MeshHTTPRoute"),
-    ("proxytemplates", "ProxyTemplate", "MeshProxyPatch"),
-    ("rate-limits", "RateLimit", "MeshRateLimit"),
-    ("retries", "Retry", "MeshRetry"),
-    ("timeouts", "Timeout", "MeshTimeout"),
-    ("traffic-logs", "TrafficLog", "MeshAccessLog"),
-    ("traffic-permissions", "TrafficPermission", "MeshTrafficPermission"),
-    ("traffic-routes", "TrafficRoute", "MeshHTTPRoute"),
-    ("traffic-traces", "TrafficTrace", "MeshTrace"),
-    ("virtual-outbounds", "VirtualOutbound", "MeshService"),
-    ("zone-ingresses", "ZoneIngress", "a Dataplane with a ZoneIngress listener"),
-    ("zoneegresses", "ZoneEgress", "a Dataplane with a ZoneEgress listener"),
-    ("zoneingresses", "ZoneIngress", "a Dataplane with a ZoneIngress listener"),
-    ("zone-egresses", "ZoneEgress", "a Dataplane with a ZoneEgress listener"),
-];
 
 /// Paths of the kinds whose resources have hostnames. Source: Kuma, `pkg/api-server/inspect_mesh_service.go`.
 const WITH_HOSTNAMES: [&str; 3] = ["meshservices", "meshexternalservices", "meshmultizoneservices"];
@@ -44,7 +22,7 @@ pub(crate) fn explain(path: &str) -> Error {
         ["meshes", ..] | [] => "",
         [segment, ..] => *segment,
     };
-    if let Some((_, name, now)) = KUMA_2.iter().find(|(p, ..)| *p == segment) {
+    if let Some((_, name, now)) = kuma_2::KINDS.iter().find(|(p, ..)| *p == segment) {
         return Error::no_kind(format!(
             "{name} is a kind of Kuma 2 that was replaced by {now}; GET /_resources lists all kinds of this version"
         ));
@@ -80,7 +58,7 @@ mod tests {
                 "{path}: {error}"
             );
         }
-        // `KUMA_2` must not list a kind that this API still serves.
-        assert!(KUMA_2.iter().all(|(p, ..)| Kind::by_path(p).is_none()));
+        // `kuma_2::KINDS` must not list a kind that this API still serves.
+        assert!(kuma_2::KINDS.iter().all(|(p, ..)| Kind::by_path(p).is_none()));
     }
 }

@@ -93,3 +93,19 @@ pub(crate) fn check(query: &Query, known: &[&str], lenient: bool) -> Result<(), 
     }
     Ok(())
 }
+
+/// Rejects a `known` parameter of which a handler would read only a part: one with different values, or with brackets after its name.
+pub(crate) fn check_values(query: &Query, known: &[&str]) -> Result<(), Error> {
+    for name in query.names() {
+        let plain = name.split_once('[').map_or(name, |(plain, _)| plain);
+        let problem = match (plain, plain == name) {
+            _ if !known.contains(&plain) => continue,
+            ("filter", true) if !query.first(name).is_empty() => "must be written as filter[labels.KEY]=VALUE",
+            (other, false) if other != "filter" => "must be written without brackets",
+            _ if name != "tag" && query.all(name).any(|value| value != query.first(name)) => "has different values: give it once",
+            _ => continue,
+        };
+        return Err(Error::bad_request(format_args!("the query parameter {name:?} {problem}")));
+    }
+    Ok(())
+}

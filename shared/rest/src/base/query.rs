@@ -129,7 +129,7 @@ pub(crate) struct Filter {
 struct DataplaneFilter {
     gateway: Gateway,
     /// Substrings that tag values must contain, by key.
-    tags: Labels,
+    tags: Vec<(String, String)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -213,11 +213,9 @@ impl DataplaneFilter {
                 ));
             }
         };
-        let tags = query
-            .all("tag")
-            .filter_map(|t| t.split_once(':'))
-            .map(|(k, v)| (k.to_owned(), v.to_owned()))
-            .collect();
+        let tag = |text: &str| text.split_once(':').map(|(key, part)| (key.to_owned(), part.to_owned()));
+        let tags: Option<Vec<_>> = query.all("tag").filter(|text| !text.is_empty()).map(tag).collect();
+        let tags = tags.ok_or_else(|| Error::invalid_field(TITLE, format!("{route}.tag"), "must be written as KEY:VALUE"))?;
         Ok(Self { gateway, tags })
     }
 
@@ -300,6 +298,7 @@ mod tests {
             "filter[labels.x][eq]=1",
             "filter[labels.x=1",
             "gateway=maybe",
+            "tag=app=web",
         ] {
             let error = Filter::parse(Kind::Dataplane, &query(bad), route).unwrap_err();
             assert!(error.to_string().contains("/meshes/{mesh}/dataplanes."), "{error}");

@@ -33,8 +33,9 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn get(call: Call) -> Answer<why::Answer> {
+    let has_statistics = call.query.first("statistics").is_empty() || call.query.flag("statistics")?;
     let mut explanation = explain(&call, ZoneReports::default()).await?;
-    let Some(first) = explanation.ends.as_ref().filter(|_| call.query.first("statistics") != "false") else {
+    let Some(first) = explanation.ends.as_ref().filter(|_| has_statistics) else {
         return ok(&with_zone_copies(&call, explanation).await?.answer());
     };
     let mesh = first.edge.mesh.clone();

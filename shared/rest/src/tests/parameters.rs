@@ -37,6 +37,10 @@ async fn a_misspelt_parameter_is_refused_with_the_nearest_one() {
         "progress of the newest", "/zones/_applied?revison=1" => 400, BAD, r#"did you mean \"revision\""#;
         "the present instead of the past", "/meshes/default?revison=1" => 400, BAD, r#"did you mean \"revision\""#;
         "all instead of some", "/meshes/default/dataplanes?fliter[labels.a]=b" => 400, BAD, r#"did you mean \"filter\""#;
+        "only the first of two meshes", "/events?mesh=a&mesh=b" => 400, BAD, "different values";
+        "only the last of two labels", "/meshes?filter[labels.a]=b&filter[labels.a]=c" => 400, BAD, "different values";
+        "a list in brackets", "/events?mesh[]=a" => 400, BAD, "without brackets";
+        "a filter without its label", "/meshes?filter=a" => 400, BAD, "labels.KEY";
         "the first page again", "/meshes?ofset=100" => 400, BAD, r#"did you mean \"offset\""#;
     }
     table.check().await;
@@ -46,6 +50,7 @@ async fn a_misspelt_parameter_is_refused_with_the_nearest_one() {
 async fn what_only_a_client_of_kuma_knows_is_ignored_on_kuma_s_routes() {
     let server = Server::global().await;
     for path in [
+        "/meshes/default/dataplanes?size=5&size=5&tag=a:b&tag=c:d&x=1&x=2",
         "/meshes?pretty=true&x=1&=",
         "/meshes?size=5&offset=0&name=d&stale=true",
         "/meshes/default/dataplanes?filter[labels.a]=b&gateway=false&tag=a:b",

@@ -51,6 +51,11 @@ impl Layer {
         cover(&self.values, below);
     }
 
+    /// Whether this layer is the environment, and sets the top-level `key` by a variable without [`LEVEL`] in its name.
+    pub(super) fn has_plain_variable(&self, key: &str) -> bool {
+        matches!(self.source, Source::Environment) && self.values.get(key).is_some_and(|value| !value.is_object())
+    }
+
     /// Removes the value at `path`. If a parent key holds a plain value instead of nested keys, removes that value. Returns a description
     /// of the value's source, or `None` if this layer does not have the value.
     pub(super) fn remove(&mut self, path: &[String]) -> Option<String> {

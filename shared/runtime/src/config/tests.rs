@@ -205,7 +205,17 @@ fn what_kubernetes_tells_of_its_services_is_no_configuration() {
         ("URSA_GLOBAL_PORT_5682_TCP_ADDR", "10.0.0.1"),
     ];
     assert_eq!(loaded("", &env, Flags::default()).unwrap(), Sample::default());
-    assert_eq!(problems(loaded("", &[("URSA_GLOBAL_PORT", "5682")], Flags::default())).len(), 1);
+    assert_eq!(problems(loaded("", &[("URSA_RAFT_PORT", "5682")], Flags::default())).len(), 1);
+}
+
+#[test]
+fn an_unknown_variable_is_refused_only_if_it_resembles_a_setting() {
+    let env = [("URSA_VERSION", "0.5.0"), ("URSA_HOME", "/opt"), ("URSA_PORT", "7")];
+    assert_eq!(loaded("", &env, Flags::default()).unwrap().port, 7);
+    assert_eq!(problems(loaded("version: 1", &env, Flags::default())).len(), 1);
+    for name in ["URSA_PROT", "URSA_RAFT_VOTERS", "URSA_RAFT__VERSION", "URSA_CLUSTER__VOTERS"] {
+        assert_eq!(problems(loaded("", &[(name, "3")], Flags::default())).len(), 1, "{name}");
+    }
 }
 
 /// Phrases from libraries and names of Rust types. Error messages must not contain them, because users do not know them.

@@ -45,6 +45,15 @@ impl Problem {
         self
     }
 
+    /// Returns an unknown top-level key, unless it resembles a known key or begins with one, as `kds_address` begins with `kds`.
+    pub(super) fn unrelated_key(&self) -> Option<&str> {
+        let ([key], ProblemKind::Unknown(known)) = (self.path.as_slice(), &self.what) else {
+            return None;
+        };
+        let is_related = nearest(key, known).is_some() || known.iter().any(|name| key.starts_with(&format!("{name}_")));
+        (!is_related).then_some(key.as_str())
+    }
+
     /// The whole message. `source` names where the value came from, if that is known.
     pub(super) fn sentence(&self, source: Option<&str>) -> String {
         let from = source.map(|name| format!(" in {name}")).unwrap_or_default();

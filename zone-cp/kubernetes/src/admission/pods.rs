@@ -34,6 +34,9 @@ impl Injector {
 
     /// Returns the changes for a new Pod, or `None` if it stays as it is.
     pub(super) async fn admit(&self, pod: &Pod, namespace: &str) -> Result<Option<Injection>, Refusal> {
+        if inject::opts_out(pod) {
+            return Ok(None);
+        }
         let mesh = self.mesh(pod, namespace).await?;
         let patches = self.patches.of_pod(pod).await.map_err(|error| match error.is_retryable() {
             true => Refusal::unavailable(error),
@@ -57,8 +60,9 @@ impl Injector {
         let found = Api::<Namespace>::all(self.client.clone()).get_opt(namespace).await;
         let found = found
             .map_err(|error| Refusal::unavailable(format!("cannot read which mesh the namespace is in; try again: {}", Chain(&error))))?;
-        let mesh = found.and_then(|namespace| namespace.metadata.labels?.remove(MESH));
-        Ok(mesh.unwrap_or_else(|| "default".to_owned()))
+        let of_namespace = found.unwrap_or_default().metadata;
+        let mesh = inject::chosen_mesh(&[&pod.metadata, &of_namespace]).map_err(Refusal::invalid)?;
+        Ok(mesh.to_owned())
     }
 
     /// Whether the API server would refuse a container without a CPU limit in this namespace. If that is unknown, the sidecar gets no limit.

@@ -340,3 +340,26 @@ fn https_and_grpc_probes_are_exact_and_work_with_an_earlier_sidecar() {
         );
     }
 }
+
+#[test]
+fn a_pod_is_refused_if_an_annotation_means_another_mesh_than_it_would_join() {
+    let metadata = |(label, annotation): (Option<&str>, Option<&str>)| kube::api::ObjectMeta {
+        labels: label.map(|mesh| [(MESH.to_owned(), mesh.to_owned())].into()),
+        annotations: annotation.map(|mesh| [(MESH.to_owned(), mesh.to_owned())].into()),
+        ..Default::default()
+    };
+    let (shop, other, default) = (Some("shop"), Some("other"), Some("default"));
+    for (pod, namespace, expected) in [
+        ((None, None), (None, None), default),
+        ((None, None), (None, default), default),
+        ((None, None), (None, shop), None),
+        ((None, shop), (None, None), None),
+        ((None, shop), (other, None), None),
+        ((None, shop), (shop, None), shop),
+        ((None, None), (shop, other), shop),
+        ((shop, other), (None, other), shop),
+    ] {
+        let (pod, namespace) = (metadata(pod), metadata(namespace));
+        assert_eq!(chosen_mesh(&[&pod, &namespace]).ok(), expected, "{pod:?} {namespace:?}");
+    }
+}

@@ -4,7 +4,7 @@
 //! ```text
 //! POST /faults {"mesh": "default", "name": "db-1", "dataplaneToken": "ey..", "instance": "6f..",
 //!               "inbounds": {"sql": "not-listening"}, "handshakes": [5432],
-//!               "addressLost": false, "collectorFailing": false}                                     204
+//!               "addressLost": false, "collectorFailing": false, "capturesAll": false}               204
 //! ```
 //! Errors: 401 for a wrong token, 404 in Kubernetes (where the kubelet decides about readiness), and 503 if the sidecar should retry.
 
@@ -25,7 +25,7 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
     kind::dataplane::Dataplane,
     labels::MAX_LABELS,
-    proxy_faults::{self, ADDRESS_LOST, COLLECTOR_FAILING, DISCONNECTED, PortFault},
+    proxy_faults::{self, ADDRESS_LOST, CAPTURES_ALL, COLLECTOR_FAILING, DISCONNECTED, PortFault},
 };
 use ursa_zone_world::{phase, proxy::ProxyId};
 
@@ -50,6 +50,8 @@ struct Report {
     address_lost: bool,
     /// Whether exports to a collector keep failing.
     collector_failing: bool,
+    /// Whether the machine redirects all outbound connections.
+    captures_all: bool,
 }
 
 /// Builds the router for `POST /faults`.
@@ -108,6 +110,7 @@ fn labels(stored: &Resource, report: &Report) -> Labels {
     let of_proxy = [
         report.address_lost.then_some(ADDRESS_LOST),
         report.collector_failing.then_some(COLLECTOR_FAILING),
+        report.captures_all.then_some(CAPTURES_ALL),
     ];
     let all = all.chain(
         of_proxy
