@@ -29,6 +29,7 @@ mod sets;
 mod table;
 mod terminal;
 mod text;
+mod validation;
 mod views;
 mod wait;
 

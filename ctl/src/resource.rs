@@ -9,19 +9,6 @@ use ursa_model::{Labels, labels};
 
 /// Fields that the control plane adds to a resource. The control plane ignores these fields when a client writes them.
 const ADDED: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
-/// Labels that a control plane adds to a resource that is written without them. Users choose all others, such as `kuma.io/effect`.
-/// Source: Kuma, `pkg/core/resources/labels/compute.go`.
-const COMPUTED_LABELS: [&str; 9] = [
-    DISPLAY_NAME,
-    labels::MESH,
-    labels::ORIGIN,
-    ZONE,
-    labels::ENV,
-    labels::POLICY_ROLE,
-    labels::PROXY_TYPE,
-    labels::LISTENER_ZONE_INGRESS,
-    labels::LISTENER_ZONE_EGRESS,
-];
 /// Keys that are printed first, and keys that are printed last.
 const FIRST: [&str; 4] = ["type", "mesh", "name", "labels"];
 const LAST: [&str; 2] = ["spec", "status"];
@@ -83,7 +70,7 @@ pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
     }
     if let Some(labels) = map.get_mut("labels").and_then(Value::as_object_mut) {
         let wanted = beside.and_then(|beside| beside.get("labels")).and_then(Value::as_object);
-        labels.retain(|name, _| !COMPUTED_LABELS.contains(&name.as_str()) || wanted.is_some_and(|wanted| wanted.contains_key(name)));
+        labels.retain(|name, _| !labels::table::is_computed(name) || wanted.is_some_and(|wanted| wanted.contains_key(name)));
         if labels.is_empty() {
             map.remove("labels");
         }

@@ -1,6 +1,8 @@
 //! Checks that `docs/reference/ursactl.md` ends with the program's help. With `UPDATE_DOCS=1`, the test rewrites that part. The same holds for
-//! the upgrade notes.
+//! the upgrade notes, and for the table of labels.
 use std::path::Path;
+
+use ursa_model::labels::table::{self, Rule, Writer};
 
 const BEGIN: &str = "<!-- From here on written by ctl/tests/documentation.rs -->\n";
 
@@ -34,5 +36,31 @@ fn the_manual_has_the_upgrade_notes_of_the_program() {
     assert!(
         std::fs::read_to_string(&path).unwrap() == wanted,
         "the upgrade notes have changed: UPDATE_DOCS=1 cargo test -p ursactl --test documentation"
+    );
+}
+
+#[test]
+fn the_manual_has_the_table_of_labels() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join("docs/reference/labels.md");
+    let page = std::fs::read_to_string(&path).unwrap();
+    let mut wanted = page.split_once(BEGIN).unwrap().0.to_owned() + BEGIN;
+    for (writer, title) in [
+        (Writer::User, "Keys that you set"),
+        (Writer::Computed, "Labels that a write computes"),
+        (Writer::Ursa, "Keys that Ursa sets"),
+    ] {
+        wanted += &format!("\n## {title}\n\n| key | form | on | since | meaning |\n|---|---|---|---|---|\n");
+        for key in table::all().iter().filter(|key| key.writer == writer) {
+            let bold = if key.has(Rule::Protects) { "**" } else { "" };
+            let cells = [key.form.as_str(), &key.on.join(", "), key.since, &key.description()].join(" | ");
+            wanted += &format!("| {bold}`{}`{bold} | {cells} |\n", key.name);
+        }
+    }
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return std::fs::write(&path, wanted).unwrap();
+    }
+    assert!(
+        page == wanted,
+        "the table of labels has changed: UPDATE_DOCS=1 cargo test -p ursactl --test documentation"
     );
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::Value;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::Kind;
+use ursa_model::labels::table::{self, Form, Writer};
 use ursa_model::read::{nearest, unknown_field};
 use ursa_model::schema::{CHOICES, DURATION};
 
@@ -95,7 +96,16 @@ impl Field {
             true => tree(&self.schema, 1),
             false => Vec::from_iter(fields(&self.schema).map(entry)).join("\n"),
         };
-        if list.is_empty() { out } else { format!("{out}\nFIELDS:\n{list}") }
+        if !list.is_empty() {
+            out += &format!("\nFIELDS:\n{list}");
+        }
+        if !recursive && (self.path.is_empty() || self.path == ["labels"]) {
+            let keys = table::all().iter().filter(|key| key.form == Form::Label && key.is_for(self.kind));
+            let shown = keys.filter(|key| key.writer == Writer::User || (key.writer == Writer::Computed && !self.path.is_empty()));
+            let entries = shown.map(|key| format!("  {}\n{}", key.name, indented(&key.description(), width)));
+            out += &format!("\nLABELS:\n{}", Vec::from_iter(entries).join("\n"));
+        }
+        out
     }
 }
 
@@ -185,6 +195,17 @@ mod tests {
         assert!(page("mtrust.spec.caBundles", true).ends_with("FIELDS:\n  pem <Object>\n    value <string>\n  type <string>\n"));
         assert!(page("mt.spec.to.default.idleTimeout", false).contains("idleTimeout <duration>"));
         assert!(page("proxy.networking.outbound.backendRef", false).contains("labels <map[string]string>"));
+    }
+
+    #[test]
+    fn a_type_shows_the_labels_that_are_its_settings() {
+        for path in ["mesh", "mesh.labels"] {
+            let page = page(path, false);
+            assert!(
+                page.contains("\n  ursa.io/outbound\n") && !page.contains("kuma.io/effect"),
+                "{page}"
+            );
+        }
     }
 
     #[test]

@@ -21,6 +21,7 @@ use crate::text::wrap;
 
 mod notes;
 mod proxies;
+mod stored;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Upgrade {
@@ -270,6 +271,9 @@ impl Check {
         let mut out = mesh.versions() + "\n";
         if !mesh.is_global {
             out += "This is only one zone. If it has a global control plane, ask that one about the whole mesh.\n";
+        }
+        if mesh.own <= Release::CURRENT {
+            out += &stored::report(&mut client, self.all)?;
         }
         let Some(to) = Release::all().find(|release| *release > from) else {
             out += &match mesh.old_proxies.values().sum::<usize>() {

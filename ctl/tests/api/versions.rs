@@ -44,3 +44,38 @@ fn a_permission_with_an_unknown_condition_does_not_seem_to_allow_everybody() {
     assert!(text.contains(r#"80 {"later":1} allowed p 80 spiffe://a/* allowed p"#), "{text}");
     assert!(text.ends_with("MeshTrafficPermission inbound 80 p"), "{text}");
 }
+
+#[test]
+fn an_upgrade_check_names_the_stored_resources_that_fail_the_validation() {
+    let bed = Bed::new();
+    let denial = |name: &str, path: &str| json!({"mesh": "shop", "name": name, "spec": {"rules": [{"default": {"deny": [{"path": {"type": "Exact", "value": path}}]}}]}});
+    let responses = [
+        ("/cluster", json!({})),
+        (
+            "/meshes",
+            json!({"items": [{"name": "shop", "labels": {"ursa.io/outbond": "closed"}}]}),
+        ),
+        (
+            "/meshtrafficpermissions",
+            json!({"items": [denial("old", "/api/*"), denial("good", "/api")]}),
+        ),
+    ];
+    bed.api
+        .lock()
+        .unwrap()
+        .resources
+        .extend(responses.map(|(path, body)| (path.to_owned(), body)));
+    let done = bed.run(&["upgrade", "check"]);
+    let named = ["Mesh shop: labels", "shop/old: spec.rules[0]", "shop/good"].map(|text| done.out.contains(text));
+    assert_eq!((done.code, named), (0, [true, true, false]), "{}{}", done.out, done.err);
+}
+
+#[test]
+fn an_unchanged_file_that_violates_a_newer_rule_gets_a_warning() {
+    let bed = Bed::new();
+    let file = bed.file("old.yaml", "type: Mesh\nname: default\nlabels: {ursa.io/outbond: closed}\n");
+    bed.run(&["apply", "-f", &file]);
+    let again = bed.run(&["apply", "-f", &file]);
+    assert_eq!((again.code, again.out.as_str()), (0, "Mesh default unchanged\n"));
+    assert!(again.err.contains("did you mean the label ursa.io/outbound?"), "{}", again.err);
+}

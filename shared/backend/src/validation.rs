@@ -8,17 +8,21 @@
 //! | the spec cannot be parsed | is refused | the last valid version stays |
 //! | [`Findings::defects`] | is refused | the last valid version stays; without one, it applies |
 //! | any other of the [`Findings`] | is refused | applies, because earlier releases and Kuma accept it |
+//!
+//! A write that only repeats a violation of the stored version is not new, and gets a warning ([`earlier`]).
 
 mod credentials;
+pub mod earlier;
 
 use serde_json::Value;
 use ursa_model::{
     Kind, Labels, Resource, Violations, ZoneName,
-    kind::{
-        mesh::{DESTINATIONS, Destinations, GUARDS, OFFLINE_ZONES, OUTBOUND, OfflineZones},
-        mesh_external_service::EGRESS_ZONE,
+    kind::mesh_external_service::EGRESS_ZONE,
+    labels::{
+        self,
+        table::{self, Form, Severity},
     },
-    labels, name,
+    name,
 };
 
 pub use self::credentials::{holds_credentials, token_family};
@@ -54,10 +58,11 @@ pub fn validate(candidate: &Candidate<'_>) -> Findings {
     let mut findings = Findings::default();
     check_label_values(candidate, &mut findings.defects);
     credentials::check_certificates(candidate, &mut findings.defects);
-    for key in [OUTBOUND, GUARDS].into_iter().filter(|_| candidate.kind == Kind::Mesh) {
-        // An unknown value is no defect: it counts as `closed`, which must replace `open`.
-        if candidate.labels.get(key).is_some_and(|value| value != "open" && value != "closed") {
-            findings.harmful.add(label_field(key), "must be open or closed");
+    for mistake in table::mistakes(candidate.kind, Form::Label, candidate.labels) {
+        match mistake.severity {
+            Severity::Defect => findings.defects.add(mistake.field, mistake.reason),
+            Severity::Refused => findings.harmful.add(mistake.field, mistake.reason),
+            Severity::Unused | Severity::Misspelt => {}
         }
     }
     labels::validate(candidate.labels, &mut findings.harmful);
@@ -97,18 +102,8 @@ pub fn label_field(key: &str) -> String {
     format!("labels[\"{key}\"]")
 }
 
-/// Checks the labels that are settings.
+/// Checks the settings whose values the table of labels cannot list.
 fn check_label_values(&Candidate { kind, labels, .. }: &Candidate<'_>, found: &mut Violations) {
-    if kind == Kind::Mesh
-        && let Err(why) = OfflineZones::of(labels)
-    {
-        found.add(label_field(OFFLINE_ZONES), why.to_string());
-    }
-    if kind == Kind::Mesh
-        && let Err(why) = Destinations::of(labels)
-    {
-        found.add(label_field(DESTINATIONS), why.to_string());
-    }
     if kind == Kind::MeshExternalService
         && let Some(zone) = labels.get(EGRESS_ZONE)
         && let Err(why) = zone.parse::<ZoneName>()

@@ -26,9 +26,12 @@ function lines(value, indent) {
 /** YAML of a JSON value. */
 export const toYaml = (value) => (isEmpty(value) ? scalar(value) : lines(value, '').join('\n'));
 
-/** Whether the control plane adds this label. `kuma.io/origin: zone` does not count, because a federated zone requires it in every write. */
+/** The labels that a write computes. A test compares them with `shared/model/src/labels/table.txt`. */
+const COMPUTED = /^kuma\.io\/(mesh|display-name|origin|zone|env|policy-role|proxy-type|listener-zoneingress|listener-zoneegress)$/;
+
+/** Whether a write can leave this label out. A federated zone requires `kuma.io/origin: zone`, and only Kubernetes computes a policy's role. */
 const isAdded = ([label, value]) =>
-  /^kuma\.io\/(display-name|mesh|origin|env|zone)$/.test(label) && !(label === 'kuma.io/origin' && value === 'zone');
+  COMPUTED.test(label) && label !== 'kuma.io/policy-role' && !(label === 'kuma.io/origin' && value === 'zone');
 
 /** Returns a resource without the fields and labels that the control plane adds. */
 export function written(resource) {

@@ -77,6 +77,11 @@ impl Capability {
         }
     }
 
+    /// Whether the part is a value that a release of a lower feature level cannot parse. That release would skip the whole resource.
+    pub fn is_unreadable_before(&self) -> bool {
+        matches!(self.part, Part::Field(_, Some(_))) && self.since.level() > Release::V0_1.level()
+    }
+
     /// Whether only zones act on the part. A global control plane of any release stores a label, and passes it on unchanged.
     pub fn is_only_for_zones(&self) -> bool {
         matches!(self.part, Part::Label(..))
@@ -116,11 +121,13 @@ pub fn find(path: &str) -> Option<Capability> {
         .and_then(Capability::parse)
 }
 
-/// Returns what `release` must not be given: the kinds that it cannot store, and the protecting fields and labels that it would ignore.
+/// Returns what `release` must not be given: the kinds that it cannot store, the values that it cannot read, and the protecting fields and
+/// labels that it would ignore.
 pub fn unknown_to(release: Release) -> impl Iterator<Item = &'static Capability> {
     static DECISIVE: LazyLock<Vec<Capability>> = LazyLock::new(|| {
         let all = lines().filter_map(Capability::parse);
-        all.filter(|one| one.protects || one.part == Part::Kind).collect()
+        all.filter(|one| one.protects || one.part == Part::Kind || one.is_unreadable_before())
+            .collect()
     });
     DECISIVE.iter().filter(move |capability| capability.since > release)
 }

@@ -8,6 +8,8 @@ use crate::{
     validate::Violations,
 };
 
+pub mod table;
+
 /// Labels of a resource.
 pub type Labels = BTreeMap<String, String>;
 
@@ -159,7 +161,8 @@ pub fn validate(labels: &Labels, out: &mut Violations) {
             );
         }
         let is_display_name = key == DISPLAY_NAME && crate::name::check_stored_name(value).is_ok();
-        if !is_label_value(value) && !is_display_name {
+        // The list of a secret's zones has commas, and its own validation.
+        if !is_label_value(value) && !is_display_name && key != "ursa.io/zones" {
             out.add(format!("labels[\"{key}\"]"), "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character, at most 63 bytes");
         }
     }

@@ -41,8 +41,8 @@ pub struct ParsedSpec {
     pub spec: Value,
     /// Warnings about accepted fields that have no effect or a surprising one.
     pub warnings: Vec<String>,
-    /// Validation errors from [`Spec::validate_new`]. A new write with such errors is rejected, but a resource that already exists stays in
-    /// use.
+    /// Validation errors from [`Spec::validate_new`], and protecting fields that only Kuma 2 has. A new write with such errors is rejected,
+    /// but a resource that already exists stays in use.
     pub harmful: Violations,
 }
 
@@ -65,6 +65,8 @@ struct SkippedFields {
     refused: Violations,
     /// The ignored Kuma 2 fields, each with the path of its first occurrence.
     ignored: Vec<(&'static RemovedFields, String)>,
+    /// The ignored fields that protected something.
+    protecting: Violations,
 }
 
 impl<'de> ParseContext<'de> {
@@ -110,16 +112,24 @@ impl<'de> ParseContext<'de> {
         }
     }
 
-    fn pass_unknown(&self, place: &FieldPath<'_, 'de>, key: &'de str, of: Type) {
+    fn pass_unknown(&self, place: &FieldPath<'_, 'de>, key: &'de str, value: &Value, of: Type) {
         let is_beside_identity = self.is_proto && place.is_document();
         if !self.is_strict || (is_beside_identity && IDENTITY.contains(&key)) {
             return;
         }
         match unknown::former(of.name, key) {
             Some(former) if former.is_ignored => {
-                let ignored = &mut self.passed.borrow_mut().ignored;
-                if !ignored.iter().any(|(told, _)| std::ptr::eq(*told, former)) {
-                    ignored.push((former, field_path::text(&place.below(Step::Field(key)).steps())));
+                let mut passed = self.passed.borrow_mut();
+                if !passed
+                    .ignored
+                    .iter()
+                    .any(|(told, at)| std::ptr::eq(*told, former) && at.ends_with(key))
+                {
+                    let at = field_path::text(&place.below(Step::Field(key)).steps());
+                    if let Some(reason) = former.lost_protection(key, value) {
+                        passed.protecting.add(at.clone(), reason);
+                    }
+                    passed.ignored.push((former, at));
                 }
             }
             Some(former) => self.refuse(place, key, former.refusal()),
@@ -271,8 +281,13 @@ impl<'de> ParseAttempt<'de> {
         self.found.0.extend(judged);
     }
 
-    fn end(mut self, harmful: Violations, spec: &dyn Fn() -> serde_json::Result<Value>) -> Result<ParsedSpec, Violations> {
-        let SkippedFields { refused, ignored } = self.notes.passed.take();
+    fn end(mut self, mut harmful: Violations, spec: &dyn Fn() -> serde_json::Result<Value>) -> Result<ParsedSpec, Violations> {
+        let SkippedFields {
+            refused,
+            ignored,
+            protecting,
+        } = self.notes.passed.take();
+        harmful.0.extend(protecting.0);
         for violation in refused.0 {
             if !self.found.0.iter().any(|known| known.field == violation.field) {
                 self.found.0.push(violation);

@@ -17,7 +17,7 @@ impl Release {
     pub const V0_5: Self = Self(0, 5);
     /// The release of this build.
     pub const CURRENT: Self = Self::V0_5;
-    /// All releases with their feature levels, oldest first. A release that adds a kind or a protecting field needs a new level.
+    /// All releases with their feature levels, oldest first. A release that adds a kind, a value or a protecting field needs a new level.
     const LEVELS: [(Self, u32); 5] = [(Self::V0_1, 1), (Self::V0_2, 1), (Self::V0_3, 1), (Self::V0_4, 1), (Self::V0_5, 2)];
 
     /// Returns all releases up to that of this build, oldest first.

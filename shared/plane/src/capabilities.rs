@@ -57,6 +57,8 @@ pub(crate) fn refused_by_node(nodes: &[(u64, Option<u32>)], capability: &Capabil
     let (node, level) = nodes.iter().find(|(_, level)| level.is_none_or(|level| level < since.level()))?;
     let harm = if capability.part == Part::Kind {
         "cannot store"
+    } else if capability.is_unreadable_before() {
+        "cannot read"
     } else {
         "would ignore"
     };
@@ -124,6 +126,29 @@ mod tests {
                 .unwrap()
                 .contains("cannot store the type Mesh")
         );
-        assert_eq!(above(1, Role::Global).count() + above(2, Role::Zone).count(), 0);
+        assert!(above(1, Role::Global).all(|capability| !capability.is_only_for_zones()));
+        assert_eq!(above(Release::CURRENT.level(), Role::Zone).count(), 0);
+    }
+
+    #[test]
+    fn a_role_that_an_older_release_cannot_read_raises_the_level() {
+        for (access, level) in [("CREATE", 1), ("TAP", 2)] {
+            let put = Put {
+                key: ursa_model::ResourceKey::new(Kind::AccessRole, "", "team").unwrap(),
+                labels: Labels::new(),
+                spec: serde_json::json!({"rules": [{"access": ["UPDATE"]}, {"access": ["DELETE", access]}]}),
+                status: None,
+                owner: None,
+                expect: ursa_state::Expect::Any,
+            };
+            let (view, _) = ursa_state::State::default().view().preview(vec![Op::Put(put)]).unwrap();
+            assert_eq!([Role::Global, Role::Zone].map(|role| needed_level(role)(&view)), [level; 2]);
+        }
+        let tap = ursa_model::capabilities::find("AccessRole.rules.access=TAP").unwrap();
+        assert!(
+            refused_by_node(&[(2, Some(1))], &tap)
+                .unwrap()
+                .contains("cannot read the value TAP")
+        );
     }
 }

@@ -18,13 +18,19 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use json_patch::Patch;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
-    Client, Resource,
+    Client, Resource, ResourceExt,
     api::DynamicObject,
     core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview, Operation},
 };
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use ursa_model::{Kind, Origin, ResourceKey, Violations, kind::mesh::GUARDS, labels};
+use ursa_backend::validation::earlier::StoredVersion;
+use ursa_model::labels::table::{self, Form};
+use ursa_model::{
+    Kind, Origin, ResourceKey, Violations,
+    kind::mesh::{GUARDS, TOKEN_BINDING},
+    labels,
+};
 use ursa_plane::Host;
 use ursa_runtime::tls::Versions;
 use ursa_state::View;
@@ -188,7 +194,7 @@ async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Jso
 }
 
 /// Returns a patch that labels an object with its mesh and origin, so that `kubectl get` can show them and select by them. A new Mesh
-/// also gets the label that closes its guards, as it does in the REST API.
+/// also gets the labels that protect it, as it does in the REST API.
 fn missing_labels(request: &Request, place: &Installation) -> Option<Patch> {
     let (kind, object): (Kind, _) = (request.kind.kind.parse().ok()?, request.object.as_ref()?);
     let put = objects::read(kind, object, place).ok()??.put;
@@ -197,6 +203,7 @@ fn missing_labels(request: &Request, place: &Installation) -> Option<Patch> {
     let count = all.len();
     if is_new_mesh {
         all.entry(GUARDS.to_owned()).or_insert_with(|| "closed".to_owned());
+        all.entry(TOKEN_BINDING.to_owned()).or_insert_with(|| "strict".to_owned());
     }
     for key in [labels::MESH, labels::ORIGIN] {
         if let Some(value) = put.labels.get(key) {
@@ -230,10 +237,14 @@ fn judge_global(request: &Request, place: &Installation, has_global_api: bool) -
         let asks_for_waves = new.metadata.annotations.as_ref()?.contains_key(ROLLOUT);
         return refused("the annotation ursa.io/rollout needs the label ursa.io/scope: global").filter(|_| asks_for_waves);
     }
+    let old = request.old_object.as_ref().filter(|old| objects::is_global(old));
+    let is_known = |found: &Violations| {
+        old.is_some_and(|old| old.annotations() == new.annotations() && Desired::read(kind, old, place).err().as_ref() == Some(found))
+    };
     Some(match Desired::read(kind, new, place) {
-        Err(found) => Err(Refusal::invalid(found)),
-        Ok(_) if !has_global_api => Err(Refusal::forbidden(NO_ACCESS)),
-        Ok(_) => judge_content(kind, new, None, place),
+        Err(found) if !is_known(&found) => Err(Refusal::invalid(found)),
+        _ if !has_global_api => Err(Refusal::forbidden(NO_ACCESS)),
+        _ => judge_content(kind, new, old, place),
     })
 }
 
@@ -248,6 +259,18 @@ fn examine(kind: Kind, object: &DynamicObject, place: &Installation) -> (Vec<Str
     if objects::is_copy(kind, object, place) {
         findings.name = Violations::default();
     }
+    let mut warnings = written.warnings;
+    let of_labels = table::mistakes(kind, Form::Label, object.labels());
+    warnings.extend(of_labels.iter().filter(|one| one.is_warning()).map(|one| format!("metadata.{one}")));
+    // Kuma keeps the display name in an annotation. An annotation that repeats a label loses nothing.
+    let mut annotations = object.annotations().clone();
+    annotations.retain(|key, value| key != labels::DISPLAY_NAME && object.labels().get(key) != Some(&*value));
+    for mistake in table::mistakes(kind, Form::Annotation, &annotations) {
+        match mistake.is_warning() {
+            true => warnings.push(format!("metadata.{mistake}")),
+            false => findings.harmful.add(format!("metadata.{}", mistake.field), mistake.reason),
+        }
+    }
     let all = [
         objects::in_spec(written.harmful),
         findings.defects,
@@ -255,18 +278,21 @@ fn examine(kind: Kind, object: &DynamicObject, place: &Installation) -> (Vec<Str
         findings.workload,
         findings.name,
     ];
-    (written.warnings, Violations(all.into_iter().flat_map(|found| found.0).collect()))
+    (warnings, Violations(all.into_iter().flat_map(|found| found.0).collect()))
 }
 
-/// Judges the content of a user's write. A violation that `old` has too is tolerated, so that an object of an earlier release can still be
+/// Judges the content of a user's write. A violation that `old` has too is a warning, so that an object of an earlier release can still be
 /// changed. But a spec that changes must become valid.
 fn judge_content(kind: Kind, new: &DynamicObject, old: Option<&DynamicObject>, place: &Installation) -> Verdict {
-    let (warnings, mut found) = examine(kind, new, place);
+    let (mut warnings, mut found) = examine(kind, new, place);
+    warnings.extend(old.into_iter().flat_map(|old| table::removals(kind, old.labels(), new.labels())));
     if let Some(old) = old.filter(|_| !found.is_empty()) {
-        let (known, is_changed) = (examine(kind, old, place).1, old.data.get("spec") != new.data.get("spec"));
-        found
-            .0
-            .retain(|one| !known.0.contains(one) || is_changed && one.field.starts_with("spec"));
+        let stored = StoredVersion {
+            violations: examine(kind, old, place).1,
+            labels: old.labels(),
+            has_same_spec: old.data.get("spec") == new.data.get("spec"),
+        };
+        warnings.extend(stored.tolerate(new.labels(), &mut found));
     }
     found.into_result().map(|()| warnings).map_err(Refusal::invalid)
 }

@@ -65,8 +65,10 @@ impl Report {
         // Remove a line such as "No deletion is pending" if a zone contradicts it. The lines about single zones and nodes stay true.
         let contradicted: BTreeSet<&str> = ["deletions", "identities", "connections", "calls"].into();
         let is_contradicted = |check: &str| contradicted.contains(check) && by_check.contains_key(check);
+        // Only a zone knows whether it can issue certificates.
+        let is_unknown = |check: &str| check == "identities" && !survey.missing.is_empty();
         self.checks
-            .retain(|one| one.finding.verdict > Verdict::Ok || !is_contradicted(&one.check));
+            .retain(|one| one.finding.verdict > Verdict::Ok || !(is_contradicted(&one.check) || is_unknown(&one.check)));
         let mut answers = unknown(survey);
         answers.extend((passing > 0).then(|| {
             let all = survey.zones.len() + survey.missing.len();
@@ -179,7 +181,8 @@ mod tests {
 
     #[test]
     fn a_zone_without_an_answer_is_not_well() {
-        let (verdict, lines) = merged(vec![], vec![], vec![offline("east"), offline("west")]);
+        let identities = check("identities", Verdict::Ok, "No MeshIdentity is known to have a problem");
+        let (verdict, lines) = merged(identities, vec![], vec![offline("east"), offline("west")]);
         assert_eq!(verdict, Verdict::Unknown);
         assert_eq!(lines, ["The own checks of zones east, west are not known: the zone is offline"]);
     }

@@ -1,5 +1,7 @@
 //! Messages for unknown fields: the likely intended name, or the replacement of a Kuma 2 field.
 
+use serde_json::Value;
+
 /// Maximum length of a field name for which a correction is suggested.
 const MAX_NAME: usize = 64;
 
@@ -36,14 +38,12 @@ const fn refused(of: &'static str, fields: &'static [&'static str], instead: &'s
 const SELECTORS: &[&str] = &["name", "namespace", "mesh", "tags"];
 const BY_LABELS: &str = "select by labels, such as kuma.io/display-name";
 
-static FORMER: [RemovedFields; 14] = [
+static FORMER: [RemovedFields; 16] = [
     ignored("Mesh", &["mtls"], "mutual TLS comes with a MeshIdentity"),
     ignored("Mesh", &["meshServices"], "every mesh has MeshServices"),
-    ignored(
-        "Mesh",
-        &["tracing", "logging", "metrics", "networking", "routing", "constraints"],
-        "policies took its place",
-    ),
+    ignored("Mesh", &["networking"], "a MeshPassthrough limits calls to the outside"),
+    ignored("Mesh", &["constraints"], "a proxy's token decides what may join the mesh"),
+    ignored("Mesh", &["tracing", "logging", "metrics", "routing"], "policies took its place"),
     ignored("Dataplane", &["metrics", "probes"], "policies took its place"),
     ignored("Networking", &["advertisedAddress"], "other proxies use networking.address"),
     ignored("Inbound", &["tags"], "labels of the Dataplane took their place"),
@@ -66,8 +66,39 @@ impl RemovedFields {
         format!("only Kuma 2 has this field: {}", self.instead)
     }
 
+    /// Returns the violation if ignoring this value of the field loses a protection. Source: `MTLSEnabled` of Kuma 2's `MeshResource`.
+    pub(super) fn lost_protection(&self, field: &str, value: &Value) -> Option<String> {
+        let lost = match (self.of, field) {
+            ("Mesh", "mtls") if has_content(value, "backends") => "callers without a certificate would get in",
+            ("Mesh", "networking")
+                if value
+                    .pointer("/outbound/passthrough")
+                    .is_some_and(|on| *on == false || *on == "false") =>
+            {
+                "proxies could call every address"
+            }
+            ("Mesh", "constraints") if has_content(value, "") => "any proxy with a token could join",
+            _ => return None,
+        };
+        Some(format!(
+            "only Kuma 2 has this field, and without it {lost}. Here {}: set that up, then remove the field",
+            self.instead
+        ))
+    }
+
     pub(super) fn warning(&self, at: &str) -> String {
         format!("{at} has no effect, only Kuma 2 has this field: {}", self.instead)
+    }
+}
+
+/// Whether a value sets anything, apart from the fields with the name `except`.
+fn has_content(value: &Value, except: &str) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => false,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(fields) => fields.iter().any(|(name, field)| name != except && has_content(field, except)),
+        Value::Bool(true) | Value::Number(_) => true,
     }
 }
 

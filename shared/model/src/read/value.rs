@@ -341,7 +341,7 @@ impl<'a, 'de> Members<'a, 'de> {
             match self.notes.field(of, key) {
                 Some(name) if !value.is_null() => return Some((name, Some(value))),
                 Some(name) => self.notes.pass_null(self.place, name),
-                None => self.notes.pass_unknown(self.place, key, of),
+                None => self.notes.pass_unknown(self.place, key, value, of),
             }
         }
         self.missing.pop().map(|name| (name, None))

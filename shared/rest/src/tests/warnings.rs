@@ -37,19 +37,22 @@ fn store_backend(server: &Server) {
 }
 
 #[tokio::test]
-async fn a_misspelt_effect_or_excluded_zone_gets_a_warning() {
+async fn a_misspelt_effect_is_refused_and_an_unknown_effect_or_excluded_zone_gets_a_warning() {
     let server = Server::global().await;
     server.store(Kind::Zone, "", "west", &[], json!({}));
-    let warnings = async |effect: &str, zone: &str| {
+    let put = async |effect: &str, zone: &str| {
         let conf = json!({"localityAwareness": {"crossZone": {"failover": [{"to": {"type": "AnyExcept", "zones": [zone]}}]}}});
         let policy = json!({"type": "MeshLoadBalancingStrategy", "mesh": "default", "name": "a", "labels": {"kuma.io/effect": effect},
             "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}});
-        let answer = server.put("/meshes/default/meshloadbalancingstrategies/a", policy).await.json();
-        answer["warnings"].as_array().cloned().unwrap_or_default()
+        server.put("/meshes/default/meshloadbalancingstrategies/a", policy).await
     };
-    let found = warnings("shadwo", "wset").await;
+    for effect in ["shadwo", "Shadow", "SHADOW"] {
+        assert!(put(effect, "west").await.is(400).text().contains("must be shadow"));
+    }
+    let warnings = async |effect: &str, zone: &str| put(effect, zone).await.json()["warnings"].as_array().cloned().unwrap_or_default();
+    let found = warnings("enforce", "wset").await;
     let says = |part: &str| found.iter().any(|warning| warning.as_str().unwrap().contains(part));
-    assert!(found.len() == 2 && says("\"shadwo\"") && says("\"wset\""), "{found:?}");
+    assert!(found.len() == 2 && says("\"enforce\"") && says("\"wset\""), "{found:?}");
     assert_eq!(warnings("shadow", "west").await, Vec::<Value>::new());
 }
 

@@ -123,7 +123,7 @@ async fn a_dataplane_in_protobuf_s_json_form() {
 #[tokio::test]
 async fn fields_without_effect_are_named_in_the_answer() {
     let (global, zone) = (Server::global().await, Server::zone().await);
-    let mesh = json!({"type": "Mesh", "name": "m-1", "mtls": {"enabledBackend": "ca-1"}});
+    let mesh = json!({"type": "Mesh", "name": "m-1", "mtls": {"backends": [{"name": "ca-1"}]}});
     let warnings = global.put(MESHES, mesh).await.is(201).json()["warnings"].to_string();
     assert!(
         warnings.contains("mtls has no effect") && warnings.contains("MeshIdentity"),

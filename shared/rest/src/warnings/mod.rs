@@ -25,20 +25,24 @@ use ursa_model::{
         mesh_service::MeshService,
         zone_insight::ZoneInsight,
     },
-    labels::{EFFECT, K8S_NAMESPACE},
+    labels::{
+        K8S_NAMESPACE,
+        table::{self, Form},
+    },
     read::ParsedSpec,
     request_rules::{self, Fallback},
     sni::sni,
     validate::Violation,
 };
 use ursa_pki::token::{Family, stored::Purpose};
-use ursa_policy::select::{Role, is_shadow};
+use ursa_policy::select::Role;
 use ursa_state::{Catalog, Op};
 
 use crate::base::MAX_VIOLATIONS;
 
 mod backends;
 pub(crate) mod gateway_certificates;
+mod roles;
 
 /// Warnings about a resource as it will be stored in the catalog.
 pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
@@ -62,8 +66,12 @@ fn text(finding: &Finding) -> String {
 fn surveyed(resource: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<String> {
     let mut found = match resource.kind() {
         Kind::MeshService => about_service(resource),
-        Kind::Secret | Kind::GlobalSecret => about_secret(resource).into_iter().collect(),
+        Kind::Secret | Kind::GlobalSecret => about_secret(resource)
+            .into_iter()
+            .chain(about_secrets_zones(resource, catalog))
+            .collect(),
         Kind::Dataplane => about_dataplane(resource),
+        Kind::AccessRole => roles::about(resource),
         Kind::MeshHTTPRoute => backends::about(resource, catalog),
         Kind::Mesh => about_mesh(resource, catalog).into_iter().collect(),
         Kind::MeshLoadBalancingStrategy => about_excluded_zones(resource, catalog),
@@ -73,17 +81,9 @@ fn surveyed(resource: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<Stri
     found.extend(hazards::of(resource, survey).iter().map(text));
     found.extend(about_destinations(resource, catalog));
     found.extend(about_older_zones(resource, catalog));
-    found.extend(about_effect(resource));
+    let mistakes = table::mistakes(resource.kind(), Form::Label, &resource.labels);
+    found.extend(mistakes.iter().filter(|one| one.is_warning()).map(ToString::to_string));
     found
-}
-
-/// Warns if a policy was probably meant as a shadow policy, but applies.
-fn about_effect(resource: &Resource) -> Option<String> {
-    resource.kind().descriptor().policy?;
-    let value = resource.label(EFFECT).filter(|value| !value.is_empty() && !is_shadow(resource))?;
-    Some(format!(
-        "the policy applies: only the value shadow of the label {EFFECT} switches it off, not {value:?}"
-    ))
 }
 
 /// Warns about each zone that a failover rule excludes, and that does not exist. Only the global control plane knows all zones.
@@ -245,6 +245,27 @@ fn about_secret(resource: &Resource) -> Option<String> {
     };
     let used = token_family(kind, mesh, name).and_then(|f| f.purpose(name).map(|p| p != Purpose::Misnamed));
     (looks && used != Some(true)).then(|| format!("{kind} {name:?} signs no tokens: a signing key needs a name such as {key:?}"))
+}
+
+/// Warns if a secret is limited to a zone that does not exist, or is withdrawn from zones that know its content.
+fn about_secrets_zones(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+    use ursa_model::kind::secret::{ZONES, is_withheld, zones};
+    let (limit, mut found) = (zones(&resource.labels), Vec::new());
+    if catalog.role != ursa_state::Role::Global {
+        return Vec::from_iter(limit.map(|_| format!("the label {ZONES} has no effect here: a zone sends its secrets to nobody")));
+    }
+    for zone in limit.iter().flatten() {
+        if !ResourceKey::new(Kind::Zone, "", zone).is_ok_and(|key| catalog.get(&key).is_some()) {
+            found.push(format!("the label {ZONES} names the zone {zone}, which does not exist"));
+        }
+    }
+    if let Some(stored) = catalog.get(&resource.key).filter(|stored| stored.spec == resource.spec) {
+        let has_fewer = limit.is_some_and(|limit| zones(&stored.labels).is_none_or(|before| !before.is_subset(&limit)));
+        if has_fewer || (is_withheld(&resource.labels) && !is_withheld(&stored.labels)) {
+            found.push("zones that had this secret keep it in their history and backups: replace its content too".to_owned());
+        }
+    }
+    found
 }
 
 fn about_dataplane(resource: &Resource) -> Vec<String> {

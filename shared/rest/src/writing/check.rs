@@ -1,7 +1,12 @@
 //! The checks that a write by the REST API must pass, on every route. They do no I/O, and run in the same order as in Kuma's
 //! `pkg/api-server/resource_crud_endpoints.go`. The rules are in [`rules`] and [`ursa_backend::validation`].
 
-use ursa_backend::{Site, validation::Findings};
+use std::borrow::Cow;
+
+use ursa_backend::{
+    Site,
+    validation::{Findings, earlier::StoredVersion},
+};
 use ursa_model::{Kind, Labels, Resource, ResourceKey, Violations, ZoneName, kind::zone_insight::ZoneInsight};
 use ursa_state::Catalog;
 
@@ -37,6 +42,23 @@ impl Checks {
             }
         }
     }
+}
+
+/// Turns the violations that a document shares with the `stored` version of its resource into warnings, and returns these.
+pub(crate) fn tolerate(stored: &Resource, document: &mut Cow<'_, Document>, findings: &mut Findings) -> Vec<String> {
+    if document.found.is_empty() && *findings == Findings::default() {
+        return Vec::new();
+    }
+    let stored = StoredVersion::of(stored, &document.spec);
+    let Document { labels, found, .. } = document.to_mut();
+    let all = [
+        found,
+        &mut findings.defects,
+        &mut findings.harmful,
+        &mut findings.workload,
+        &mut findings.name,
+    ];
+    all.into_iter().flat_map(|found| stored.tolerate(labels, found)).collect()
 }
 
 /// Validates a document that replaces `existing`, or that creates the resource. Returns the labels to store. The caller runs the slow

@@ -1,6 +1,8 @@
 //! Writes one resource: PUT and DELETE, with checks in the order of Kuma's `pkg/api-server/resource_crud_endpoints.go`. Unlike in Kuma, the caller's permission
 //! to write is checked first, before the body is read.
 
+use std::borrow::Cow;
+
 use http::{HeaderName, header};
 use ursa_api::writes::WriteResult;
 use ursa_backend::{
@@ -132,6 +134,7 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
     let mesh = call.mesh()?;
     if let Some(subject) = key(request.kind, mesh, call.param("name")) {
         call.require_change(&subject, Some(&document.spec))?;
+        call.require_grants(&subject, &document.spec, &document.labels)?;
     }
     let mut plan = plan_put(call.api(), &call.catalog, request.kind, mesh, call.param("name"), document).await?;
     if let Some(expect) = requested_precondition(call, &plan.subject, repeat)?
@@ -190,18 +193,33 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
         return Ok(unchanged(catalog, stored));
     }
     let title = if existing.is_some() { check::UPDATE } else { check::CREATE };
-    let findings = validate(kind, mesh, name, document).await?;
-    let mut labels = check::document(&api.site, kind, mesh, name, document, existing.as_deref(), findings)
+    let mut findings = validate(kind, mesh, name, document).await?;
+    let (mut document, mut warnings) = (Cow::Borrowed(document), document.warnings.clone());
+    if let Some(stored) = &existing {
+        warnings.extend(check::tolerate(stored, &mut document, &mut findings));
+    }
+    if kind == Kind::Mesh {
+        let Document { labels, found, .. } = document.to_mut();
+        found
+            .0
+            .retain(|one| !validation::earlier::is_replaced(&one.field, name, labels, &catalog.durable));
+    }
+    let mut labels = check::document(&api.site, kind, mesh, name, &document, existing.as_deref(), findings)
         .map_err(|refused| Error::invalid(refused.title, refused.found))?;
     ownership::keep_owner(&mut labels, existing.as_ref().map(|stored| &stored.labels));
-    if kind == Kind::Mesh {
-        complete_labels(&mut labels, existing.as_ref().map(|stored| &stored.labels));
+    if let Some(stored) = &existing {
+        labels::table::keep_omitted(kind, &stored.labels, &mut labels);
+    } else if kind == Kind::Mesh {
+        complete_labels(&mut labels, None);
     }
     let mut spec = document.spec.clone();
     if let Some(stored) = existing.as_deref().filter(|_| kind == Kind::MeshService) {
         keep_derived(stored, &mut spec, &mut labels);
     }
     let subject = ResourceKey::new(kind, mesh, name).map_err(|why| Error::invalid_field(rules::PROCESS, "name", why.to_string()))?;
+    if api.site.is_global() && !document.labels.contains_key(ursa_model::kind::secret::PRIVATE_KEY) {
+        ursa_backend::proxy_key::complete_labels(&catalog.durable, &subject, &spec, &mut labels);
+    }
 
     let owner = (kind.descriptor().scope == Scope::Mesh)
         .then(|| ResourceKey::mesh_itself(mesh))
@@ -229,7 +247,9 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
         })?;
         ops.extend(more);
     }
-    let mut warnings = document.warnings.clone();
+    if let Some(before) = &existing {
+        warnings.extend(labels::table::removals(kind, &before.labels, &stored.labels));
+    }
     warnings.extend(warnings::about(&stored, catalog));
     Ok(Plan {
         subject,

@@ -79,6 +79,7 @@ async fn post(call: Call, body: Input<Request>) -> Answer<RolledBack<ChangeWithV
         ops,
         changes,
         skipped,
+        mut warnings,
         found,
     } = plan;
     if !found.is_empty() {
@@ -89,7 +90,7 @@ async fn post(call: Call, body: Input<Request>) -> Answer<RolledBack<ChangeWithV
         let values = changes.iter().map(|change| valued(change, true)).collect();
         ownership::check(&call, &ops)?;
         let aborts = Aborts::of(&call, &ops)?;
-        let mut warnings = warnings::of_changes(&ops, &call.catalog);
+        warnings.extend(warnings::of_changes(&ops, &call.catalog));
         warnings.extend(aborts.warnings(true));
         let answer = RolledBack {
             aborts_rollouts: aborts.names(),
@@ -100,7 +101,7 @@ async fn post(call: Call, body: Input<Request>) -> Answer<RolledBack<ChangeWithV
     let write = Write {
         subject: format!("{subject} to revision {to}"),
         ops,
-        warnings: Vec::new(),
+        warnings,
         received_ns,
         id,
         wait,

@@ -1,10 +1,10 @@
 //! Plans a rollback: the changes that bring resources back to their state at an earlier revision, as one new changeset.
 //!
-//! The plan lists the operations with their preconditions, and the resources that are skipped or rejected, with reasons. A rollback makes
-//! no change that would be rejected as a PUT or DELETE now. It always skips resources that another control plane owns. It skips token
+//! The plan lists the operations with their preconditions, and the resources that are skipped or rejected, with reasons. A version that
+//! violates a newer rule is restored with a warning. A rollback always skips resources that another control plane owns. It skips token
 //! signing keys and revocation lists unless the request names them.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use ursa_backend::{keys::ADMIN_TOKEN, validation};
 use ursa_model::{Kind, Resource, ResourceKey, Violations, ZoneName};
@@ -28,6 +28,7 @@ pub(crate) struct Plan {
     /// The change that the operations make to each resource, from its current state to its earlier state.
     pub(crate) changes: Vec<Change>,
     pub(crate) skipped: Vec<Skipped>,
+    pub(crate) warnings: Vec<String>,
     /// All validation errors of the rollback. If there are any, none of its operations may be applied.
     pub(crate) found: Violations,
 }
@@ -67,7 +68,7 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
             continue;
         }
         match &then {
-            Some(then) => match put(api, then, now.as_deref()) {
+            Some(then) => match put(api, then, now.as_deref(), &mut plan.warnings) {
                 Ok(put) => plan.ops.push(Op::Put(put)),
                 Err(found) => plan.add_all(&key, found),
             },
@@ -159,16 +160,23 @@ fn is_credential(key: &ResourceKey) -> bool {
         || (key.kind() == Kind::GlobalSecret && key.name() == ADMIN_TOKEN)
 }
 
-/// Builds the write that restores a resource to its earlier state `then`. Fails if that state does not pass the current validation.
-fn put(api: &Api, then: &Resource, now: Option<&Resource>) -> Result<Put, Violations> {
+/// Builds the write that restores a resource to its earlier state `then`. Fails if this release cannot read that state.
+fn put(api: &Api, then: &Resource, now: Option<&Resource>, warnings: &mut Vec<String>) -> Result<Put, Violations> {
     let (kind, mesh, name) = (then.kind(), then.mesh(), then.name());
-    let document = Document::of(then);
-    let findings = validation::validate(&document.candidate(kind, mesh, name));
-    let labels = check::document(&api.site, kind, mesh, name, &document, now, findings).map_err(|refused| refused.found)?;
+    let mut document: Cow<'_, Document> = Cow::Owned(Document::of(then));
+    let mut findings = validation::validate(&document.candidate(kind, mesh, name));
+    let tolerated = check::tolerate(then, &mut document, &mut findings);
+    warnings.extend(tolerated.iter().map(|warning| format!("{}: {warning}", then.key)));
+    let mut labels = check::document(&api.site, kind, mesh, name, &document, now, findings).map_err(|refused| refused.found)?;
+    // A secret cannot be taken back from a zone, so a rollback does not remove the labels that limit it.
+    if let Some(now) = now.filter(|_| matches!(kind, Kind::Secret | Kind::GlobalSecret)) {
+        let kept = ursa_model::labels::table::keep_omitted(kind, &now.labels, &mut labels);
+        warnings.extend(kept.iter().map(|key| format!("{}: keeps its label {key}", then.key)));
+    }
     Ok(Put {
         key: then.key.clone(),
         labels,
-        spec: document.spec,
+        spec: document.into_owned().spec,
         status: None,
         owner: then.owner.clone(),
         expect: now.map_or(Expect::Absent, |now| Expect::Version(now.version)),

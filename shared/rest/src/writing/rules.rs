@@ -135,7 +135,11 @@ impl Document {
                 self.warnings = warnings.into_iter().map(|warning| below(at, &warning)).collect();
                 self.add(at, harmful);
             }
-            Err(found) => self.add(at, found),
+            Err(found) => {
+                // An earlier release may have stored this very spec.
+                self.spec = (kind.descriptor().canonical)(spec).unwrap_or_default();
+                self.add(at, found);
+            }
         }
     }
 

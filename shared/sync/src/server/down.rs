@@ -6,7 +6,11 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 use tracing::{Instrument, info, info_span, warn};
-use ursa_model::{Kind, ResourceKey, kind::zone::Zone, labels};
+use ursa_model::{
+    Kind, ResourceKey,
+    kind::{zone::Zone, zone_insight::ZoneInsight},
+    labels,
+};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_runtime::stages::SENT;
 use ursa_state::{Expect, Op, Put};
@@ -24,10 +28,13 @@ use crate::{
     driver::{self, End, Wire},
     mapping::{Class, Recipient},
     metrics::Metrics,
-    peer::{Features, Peer},
+    peer::{Features, Peer, ReleaseLine},
     sender::{CHUNK_BYTES, Config, Report, STOCK_BYTES, Sender},
     storing,
 };
+
+/// The label of a Zone, and its value, that confirms that a zone of Kuma 2 does not need the field `mtls` of its Meshes.
+const WITHOUT_MTLS: (&str, &str) = ("ursa.io/mesh-mtls", "not-needed");
 
 pub(super) async fn run(
     inner: Arc<Inner>,
@@ -81,6 +88,15 @@ async fn serve(
         Err(status) => return status,
     };
     let peer = Peer::of(first.node.as_ref());
+    if peer.line() == ReleaseLine::V2 && !may_lose_mtls(inner, caller.zone.as_str()) {
+        let (zone, (label, value)) = (&caller.zone, WITHOUT_MTLS);
+        let why = format!(
+            "zone {zone} runs Kuma 2, and Ursa's Meshes would switch its `mtls` off. If its proxies do not depend on that field, \
+             add the label `{label}: {value}` with `ursactl edit zone {zone}`"
+        );
+        warn!(error = why, "the zone gets no resources");
+        return Status::failed_precondition(why);
+    }
     let class = Class::ToZones {
         hash_suffix: peer.features.contains(Features::HASH_SUFFIX),
         line: peer.line(),
@@ -113,6 +129,18 @@ async fn serve(
     driver::run_sender(sender, vec![first], inbound, contents, wire, observe, || inner.slowdown())
         .await
         .status()
+}
+
+/// Whether a zone of Kuma 2 may get Meshes without `mtls`: its Zone says so, or it got them at its last connection. Otherwise the whole
+/// stream is refused, because the zone would delete a Mesh that is left out.
+fn may_lose_mtls(inner: &Inner, zone: &str) -> bool {
+    let catalog = inner.parts.source.peek();
+    let get = |kind| catalog.get(&ResourceKey::new(kind, "", zone).ok()?).cloned();
+    let insight = get(Kind::ZoneInsight).and_then(|insight| insight.spec::<ZoneInsight>().ok());
+    let last = insight.and_then(|mut insight| insight.subscriptions.pop()?.version?.kuma_cp);
+    let (label, value) = WITHOUT_MTLS;
+    last.is_some_and(|last| last.version.trim_start_matches('v').starts_with("2."))
+        || get(Kind::Zone).is_some_and(|zone| zone.label(label) == Some(value))
 }
 
 /// Returns the content from which the zone can resume. Returns `None` unless the zone's digest matches the content at its revision.

@@ -58,10 +58,32 @@ fn every_bad_document_is_refused_in_the_zone_and_as_a_global_object() {
                 let field = message.trim_start_matches("metadata.");
                 assert!(code == 422 && field.starts_with(&row.field), "{why}: {message}");
             }
-            if scope == "zone" && matches!(row.class.as_str(), "defect" | "harmful") {
-                assert!(review(&row.bad, Some(&row.bad)).is_ok(), "{why}: an earlier release has stored it");
+            if matches!(row.class.as_str(), "defect" | "harmful") {
+                let warnings = review(&row.bad, Some(&row.bad)).expect(why);
+                assert!(warnings.iter().any(|warning| warning.contains("it was stored before")), "{why}");
             }
         }
+    }
+}
+
+#[test]
+fn a_mistaken_annotation_is_refused_if_it_loses_a_protection() {
+    let object = |key: &str, value: &str| {
+        json!({"metadata": {"name": "slow", "namespace": "shop", "labels": {"kuma.io/mesh": "default"}, "annotations": {key: value}},
+               "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}})
+    };
+    for (key, value, warnings) in [
+        ("kuma.io/effect", "shadow", None),
+        ("kuma.io/mesh", "shop", None),
+        ("ursa.io/rolout", "east; rest", None),
+        ("ursa.io/owner", "a", Some(1)),
+        ("kuma.io/mesh", "default", Some(0)),
+        ("kuma.io/display-name", "slow", Some(0)),
+        ("example.com/effect", "shadow", Some(0)),
+    ] {
+        let object = object(key, value);
+        assert_eq!(review("CREATE", &object, &Value::Null).ok().map(|all| all.len()), warnings, "{key}");
+        assert!(review("UPDATE", &object, &object).is_ok(), "{key}");
     }
 }
 

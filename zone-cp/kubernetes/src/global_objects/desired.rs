@@ -24,17 +24,8 @@ use crate::{
 /// Annotation that lists the groups of zones (waves) to which a change is rolled out in turn, such as `east; rest`. Its name is also the
 /// prefix of the other rollout annotations.
 pub(crate) const ROLLOUT: &str = "ursa.io/rollout";
-/// Labels that control planes compute. They are not sent to the global control plane, and not compared.
-const COMPUTED: [&str; 8] = [
-    labels::DISPLAY_NAME,
-    labels::ENV,
-    labels::K8S_NAMESPACE,
-    labels::MESH,
-    labels::ORIGIN,
-    labels::POLICY_ROLE,
-    labels::ZONE,
-    ownership::SCOPE,
-];
+/// Labels that describe the object, not its resource. They are not sent to the global control plane, and not compared.
+const OF_OBJECT: [&str; 2] = [labels::K8S_NAMESPACE, ownership::SCOPE];
 
 /// The resource that a global object describes.
 #[derive(Clone, Debug)]
@@ -52,7 +43,7 @@ pub(crate) struct Desired {
 pub(super) fn chosen(labels: &Labels) -> Labels {
     let chosen = labels
         .iter()
-        .filter(|(key, _)| !COMPUTED.contains(&key.as_str()) && !ownership::is_label(key));
+        .filter(|(key, _)| !labels::table::is_computed(key) && !OF_OBJECT.contains(&key.as_str()) && !ownership::is_label(key));
     chosen.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 

@@ -2,13 +2,12 @@
 //! Source: Kuma, `pkg/plugins/runtime/k8s/metadata/annotations.go`.
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use ursa_model::duration::GoDuration;
-
-use super::{
-    EXCLUSIONS, Error, GATEWAY, INJECTED, INJECTION, MESH, PROBE_PORT, PROXY_ALONE, REDIRECT, SPIRE, STOP_DELAY, ZONE, annotation,
-    containers, must_be,
+use ursa_model::{
+    duration::GoDuration,
+    labels::table::{self, Form},
 };
-use crate::{patches, reachable};
+
+use super::{Error, INJECTION, MESH, annotation, containers, must_be};
 
 /// An annotation that becomes a flag.
 pub(super) struct Flag {
@@ -59,19 +58,6 @@ pub(super) const IP_FAMILY: Flag = Flag {
 const OF_SIDECAR: [Flag; 4] = [CONCURRENCY, DRAIN_TIME, LOG_LEVEL, COMPONENT_LOG_LEVELS];
 /// Annotation: variables for the sidecar, as `A=1;B=2`.
 const ENVIRONMENT: &str = "kuma.io/sidecar-env-vars";
-/// The supported Pod annotations that other modules read or set. They cause no warning about an ignored annotation.
-const OTHERS: [&str; 10] = [
-    GATEWAY,
-    INJECTED,
-    PROBE_PORT,
-    PROXY_ALONE,
-    REDIRECT,
-    SPIRE,
-    STOP_DELAY,
-    ZONE,
-    patches::NAMED,
-    reachable::ANNOTATION,
-];
 /// Kuma's annotations that turn on behaviour that is always on in Ursa.
 const ALWAYS_ON: [&str; 3] = [
     "kuma.io/init-first",
@@ -115,21 +101,14 @@ pub(super) fn apply(pod: &Pod, sidecar: &mut Container) -> Result<(), Error> {
 /// Returns a warning for each of a Pod's annotations that is meant for the mesh and has no effect.
 pub(crate) fn ignored<'a>(annotations: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
     let warning = |(key, value): (&str, &str)| {
-        let domain = format!(".{}", key.split_once('/')?.0);
-        let flags = OF_SIDECAR.iter().chain([&IP_FAMILY]).map(|flag| flag.annotation);
-        let is_known = flags
-            .chain(EXCLUSIONS.map(|(key, _)| key))
-            .chain(OTHERS)
-            .chain([ENVIRONMENT])
-            .any(|known| known == key);
+        let is_known = table::find(key).is_some_and(|known| known.form == Form::Annotation && known.on.contains(&"Pod"));
         let is_default = ALWAYS_ON.contains(&key) && matches!(value, "true" | "enabled" | "yes");
         let advice = match key {
             INJECTION | MESH => ": make it a label",
             "kuma.io/virtual-probes" => ": the sidecar answers the probes without it",
             _ => "",
         };
-        let is_ours = domain.ends_with(".kuma.io") || domain.ends_with(".ursa.io");
-        (is_ours && !is_known && !is_default).then(|| format!("annotation {key} has no effect{advice}"))
+        (table::is_reserved(key) && !is_known && !is_default).then(|| format!("annotation {key} has no effect{advice}"))
     };
     annotations.filter_map(warning).collect()
 }

@@ -116,3 +116,51 @@ async fn a_stock_zone_is_served_as_kuma_would() {
     wait::within("the server ends", global.tasks.idle()).await;
     assert_eq!(global.tasks.panics(), 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_zone_of_kuma_2_gets_its_first_mesh_only_after_a_confirmation() {
+    let global = Global::start().await;
+    let token = global.token("old");
+    let pairs = [("client-id", "old"), ("authorization", token.as_str())];
+    let connect = async || {
+        let identity = Identity {
+            zone: "old".into(),
+            version: "2.14.3".into(),
+            ..Identity::default()
+        };
+        let first = DeltaDiscoveryRequest {
+            node: Some(identity.full_node()),
+            type_url: "Mesh".into(),
+            resource_names_subscribe: vec!["*".into()],
+            ..Default::default()
+        };
+        let (tx, rx) = mpsc::channel(1);
+        tx.send(first).await.unwrap();
+        let response = global
+            .raw()
+            .await
+            .global_to_zone_sync(request(ReceiverStream::new(rx), &pairs))
+            .await;
+        let mut stream = response.unwrap().into_inner();
+        wait::within("the first response", stream.message()).await
+    };
+    for _ in 0..2 {
+        let refusal = connect().await.unwrap_err();
+        assert!(refusal.message().contains("ursa.io/mesh-mtls: not-needed"), "{refusal}");
+    }
+    let label = |labels: &[(&str, &str)]| {
+        global
+            .memory
+            .put_with(key(Kind::Zone, "", "old"), labels_of(labels), json!({"enabled": true}))
+    };
+    label(&[("ursa.io/mesh-mtls", "not-needed")]);
+    assert_eq!(connect().await.unwrap().unwrap().resources.len(), 1);
+    // A zone that an earlier release has served has no label.
+    wait::until("the connection is recorded", async || {
+        !global.insight("old").subscriptions.is_empty()
+    })
+    .await;
+    label(&[]);
+    assert_eq!(connect().await.unwrap().unwrap().resources.len(), 1);
+    global.stop().await;
+}
