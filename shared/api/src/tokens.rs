@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use ursa_questions::survey::Proxies;
 use ursa_traffic::picture::Missing;
 
+/// The warning of a revocation whose id no listed token has.
+pub const UNLISTED: &str = "no listed token has this id. If a zone or another control plane has issued the token, it stays valid there";
+
 /// The kind of a token's holder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -40,7 +43,7 @@ pub enum TokenState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct TokenInfo {
-    /// The token's claim `jti`.
+    /// The token's claim `jti`. A renewed token keeps it.
     pub id: String,
     pub kind: TokenKind,
     /// The name of the user or zone. For a proxy, its name or else its workload; empty if the token is for any proxy of the mesh.
@@ -82,6 +85,9 @@ pub struct TokenList {
     pub items: Vec<TokenInfo>,
     /// The zones whose tokens in use are not known.
     pub missing: Vec<Missing>,
+    /// The public keys with which this control plane verifies the tokens of users and zones, as PEM.
+    #[serde(rename = "publicKeys", skip_serializing_if = "Vec::is_empty")]
+    pub public_keys: Vec<String>,
 }
 
 /// The request of `POST /tokens/revoke`.
@@ -92,7 +98,7 @@ pub struct Revocation {
     pub id: String,
     /// The token's kind. It must be given if `GET /tokens` does not list the token.
     pub kind: Option<TokenKind>,
-    /// With the kind `dataplane`: the token's mesh.
+    /// With the kind `dataplane`: the token's mesh. It must be given if the token is not listed, and there are several meshes.
     pub mesh: String,
     /// Whether the caller may revoke the token of this request.
     pub force: bool,
@@ -111,6 +117,16 @@ pub enum RotationStep {
     RevokeOld,
 }
 
+/// What zones get of the key that signs the proxy tokens of a mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum KeySharing {
+    /// Zones get the public half. Each zone signs with its own key, which no other zone accepts.
+    PerZone,
+    /// Zones get the private key, as Kuma's zones need. Each zone can then get the identities of all others.
+    ShareWithZones,
+}
+
 /// The request of `POST /tokens/rotate-key`.
 #[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -121,7 +137,13 @@ pub struct KeyRotation {
     pub mesh: String,
     #[serde(default)]
     pub step: RotationStep,
-    /// Whether the step `finish` may end tokens that are in use.
+    /// With the step `begin`: the old keys have leaked, so no token is renewed until they are removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaked: bool,
+    /// With the kind `dataplane`: what zones get of the new key. The default is what they get of the key before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sharing: Option<KeySharing>,
+    /// Whether the step `finish` may end tokens that are in use, and whether `perZone` may leave older zones without a key.
     #[serde(default)]
     pub force: bool,
 }

@@ -2,11 +2,16 @@
 //! creates them in the same changeset as the Mesh.
 
 use tokio::task::spawn_blocking;
-use ursa_model::{Kind, Labels, ResourceKey, kind::secret::Secret, labels, resource::InvalidKey};
+use ursa_model::{
+    Kind, Labels, ResourceKey,
+    kind::secret::{PRIVATE_KEY, Secret},
+    labels,
+    resource::InvalidKey,
+};
 use ursa_pki::token::{Family, KeyError, SigningKey};
 use ursa_state::{Catalog, Expect, Op, Put};
 
-use crate::{Site, keys};
+use crate::{Site, keys, proxy_key};
 
 /// Why the resources of a new Mesh cannot be created. Both variants are faults of this program or machine.
 #[derive(Debug, thiserror::Error)]
@@ -55,17 +60,29 @@ pub(crate) fn secret(site: &Site, kind: Kind, mesh: &str, name: &str, data: &[u8
     ))
 }
 
-/// Builds an operation that creates a secret, or replaces the content of the version in `catalog`.
+/// Builds an operation that creates a secret, or replaces the content of the version in `catalog`. Zones get the private half of a new
+/// key of proxy tokens only if they get that of the key before it.
 ///
 /// # Errors
 /// If the content cannot be written as JSON.
 pub fn set_secret(site: &Site, catalog: &Catalog, key: ResourceKey, data: &[u8]) -> Result<Op, Error> {
     let (stored, mesh) = (catalog.get(&key), ResourceKey::mesh_itself(key.mesh()).ok());
+    let is_proxy_key = site.is_global() && proxy_key::is_named(&key);
     let mut op = create(site, key, serde_json::to_value(Secret::of(data))?, mesh);
+    if is_proxy_key && let Some(value) = proxy_key::next_label(&catalog.durable, op.key().mesh()) {
+        set_label(&mut op, PRIVATE_KEY, value);
+    }
     if let (Op::Put(put), Some(stored)) = (&mut op, stored) {
         (put.labels, put.owner, put.expect) = (stored.labels.clone(), stored.owner.clone(), Expect::Version(stored.version));
     }
     Ok(op)
+}
+
+/// Sets a label of the resource that an operation writes.
+pub fn set_label(op: &mut Op, label: &str, value: &str) {
+    if let Op::Put(put) = op {
+        put.labels.insert(label.to_owned(), value.to_owned());
+    }
 }
 
 /// Builds an operation that stores `text` in the Config `name`, whether or not it exists. Returns `None` if the name is invalid.
@@ -91,14 +108,8 @@ pub async fn of_mesh(site: &Site, catalog: &Catalog, mesh: &str, skip: &[String]
     let family = Family::dataplane(mesh);
     if !keys::has_key(catalog, &family, mesh) {
         for key in signing_keys(1).await? {
-            ops.push(secret(
-                site,
-                Kind::Secret,
-                mesh,
-                &family.key_name(1),
-                key.private_pem().as_bytes(),
-                Some(owner.clone()),
-            )?);
+            let first = ResourceKey::new(Kind::Secret, mesh, &family.key_name(1))?;
+            ops.push(set_secret(site, catalog, first, key.private_pem().as_bytes())?);
         }
     }
     for (kind, name, spec) in ursa_policy::defaults::initial_policies(mesh, skip) {

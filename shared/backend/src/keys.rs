@@ -6,11 +6,11 @@ use ursa_model::{Kind, Resource, ResourceKey, kind::secret::Secret};
 use ursa_pki::token::{Family, KeysAndRevocations, Kind as TokenKind, Revocations};
 use ursa_state::{Catalog, Revision, View};
 
+use crate::proxy_key;
+pub use crate::proxy_key::KEPT_PREFIX;
+
 /// GlobalSecret with the token of the first administrator.
 pub const ADMIN_TOKEN: &str = "admin-user-token";
-/// Name prefix of a zone's own Secret whose usual name belongs to the global control plane. Such a Secret keeps working, for example to
-/// verify tokens that were issued before the zone joined a global.
-pub const KEPT_PREFIX: &str = "made-in-zone-";
 /// Name prefix of the GlobalSecrets with the recovery kits of zones.
 pub const RECOVERY_KIT_PREFIX: &str = "zone-recovery.";
 
@@ -32,7 +32,10 @@ pub fn named(secrets: &[Arc<Resource>]) -> impl Iterator<Item = (&str, Vec<u8>)>
 
 /// Returns the signing keys of one type of token, and the ids in all of its revocation lists.
 pub fn known(catalog: &Catalog, family: &Family, mesh: &str) -> KeysAndRevocations {
-    let mut known = family.read(named(&of_family(catalog, family, mesh)));
+    let mut known = match family.kind() {
+        TokenKind::Dataplane => proxy_key::accepted(&catalog.durable, mesh),
+        TokenKind::User | TokenKind::Zone => family.read(named(&of_family(catalog, family, mesh))),
+    };
     for prefix in ["", KEPT_PREFIX] {
         let name = format!("{prefix}{}", family.revocations());
         let keys = [

@@ -9,6 +9,9 @@ pub mod bootstrap;
 pub mod defaults;
 pub mod fleet;
 pub mod keys;
+pub mod proxy_key;
+pub mod proxy_signing;
+pub mod revocations;
 mod site;
 pub mod validation;
 

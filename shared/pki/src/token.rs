@@ -21,6 +21,7 @@ use crate::text;
 
 mod claims;
 mod key;
+pub mod ledger;
 pub mod provider;
 pub mod stored;
 mod summary;
@@ -158,13 +159,28 @@ pub fn issue<C: Claims>(
     valid_for: std::time::Duration,
     now: OffsetDateTime,
 ) -> Result<Issued, IssueError> {
+    issue_with_id(key, key_id, claims, valid_for, now, None)
+}
+
+/// Like [`issue`], but gives the token the id `jti`. One revocation ends all tokens that share an id.
+///
+/// # Errors
+/// Fails as [`issue`] does.
+pub fn issue_with_id<C: Claims>(
+    key: &SigningKey,
+    key_id: &str,
+    claims: &C,
+    valid_for: std::time::Duration,
+    now: OffsetDateTime,
+    jti: Option<String>,
+) -> Result<Issued, IssueError> {
     if key_id.is_empty() || key_id.len() > MAX_KEY_ID_BYTES {
         return Err(IssueError::KeyId(key_id.chars().take(32).collect()));
     }
     let life = Duration::try_from(valid_for).ok().filter(|life| *life >= Duration::SECOND);
     let expires_at = life.and_then(|life| now.checked_add(life)).ok_or(IssueError::Validity(valid_for))?;
     let begin = now.saturating_sub(BACKDATE).unix_timestamp();
-    let jti = claims.id().unwrap_or_else(|| Uuid::new_v4().to_string());
+    let jti = claims.id().or(jti).unwrap_or_else(|| Uuid::new_v4().to_string());
     let registered = Registered {
         exp: expires_at.unix_timestamp(),
         nbf: begin,
@@ -208,8 +224,11 @@ pub fn validate<C: Claims>(token: &str, keys: &KeySet, revoked: &Revocations, no
         return Err(Error::TooLong);
     }
     let key_id = key_id(token)?;
-    let key = keys.get(&key_id).ok_or_else(|| Error::UnknownKey(key_id.clone()))?;
-    let claims = LowercaseClaims::new(verify(token, key)?)?;
+    let mut verified = Err(Error::UnknownKey(key_id.clone()));
+    for key in keys.with_id(&key_id) {
+        verified = verified.or_else(|_| verify(token, key));
+    }
+    let claims = LowercaseClaims::new(verified?)?;
     let expires_at = expiry(&claims, now)?;
     let jti = claims
         .text("jti")?
@@ -318,6 +337,11 @@ fn key_id(token: &str) -> Result<String, Error> {
     }
 }
 
+/// Whether `key` has signed the token. Nothing else is checked, so never use it to accept a token.
+pub fn is_signed_by(token: &str, key: &VerifyingKey) -> bool {
+    verify(token, key).is_ok()
+}
+
 /// Verifies the signature and returns the payload. The caller checks the times, with its own clock.
 fn verify(token: &str, key: &VerifyingKey) -> Result<Map<String, Value>, Error> {
     let mut validation = Validation::new(Algorithm::RS256);
@@ -383,9 +407,9 @@ impl LowercaseClaims {
     }
 }
 
-/// Keys that tokens of one kind (and mesh) may be signed with, by key id.
+/// Keys that tokens of one kind (and mesh) may be signed with. A zone's own keys have the same ids as those of the global control plane.
 #[derive(Clone, Debug, Default)]
-pub struct KeySet(BTreeMap<String, VerifyingKey>);
+pub struct KeySet(Vec<(String, VerifyingKey)>);
 
 impl KeySet {
     /// Creates an empty set, which accepts no token.
@@ -393,14 +417,23 @@ impl KeySet {
         Self::default()
     }
 
-    /// Adds a key, or replaces the one with the same id.
+    /// Adds a key, beside any others with the same id.
     pub fn insert(&mut self, key_id: impl Into<String>, key: VerifyingKey) {
-        self.0.insert(key_id.into(), key);
+        self.0.push((key_id.into(), key));
     }
 
-    /// The key with that id.
+    /// Returns the first key with that id.
     pub fn get(&self, key_id: &str) -> Option<&VerifyingKey> {
-        self.0.get(key_id)
+        self.with_id(key_id).next()
+    }
+
+    fn with_id<'a>(&'a self, key_id: &str) -> impl Iterator<Item = &'a VerifyingKey> {
+        self.0.iter().filter(move |(id, _)| id == key_id).map(|(_, key)| key)
+    }
+
+    /// Returns all keys.
+    pub fn values(&self) -> impl Iterator<Item = &VerifyingKey> {
+        self.0.iter().map(|(_, key)| key)
     }
 
     /// Whether the set has no key.
@@ -415,7 +448,25 @@ impl<I: Into<String>> FromIterator<(I, VerifyingKey)> for KeySet {
     }
 }
 
-/// Ids of revoked tokens.
+/// A fact about a signing key. It is an entry of a list of revocations, where Kuma and earlier releases ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyMark {
+    /// No token is renewed while the key is stored.
+    Leaked,
+    /// A rotation has removed the key, and a restore must not bring it back.
+    Removed,
+}
+
+impl KeyMark {
+    fn entry(self, key: &VerifyingKey) -> String {
+        match self {
+            Self::Leaked => format!("leaked-key:{}", key.fingerprint()),
+            Self::Removed => format!("removed-key:{}", key.fingerprint()),
+        }
+    }
+}
+
+/// Ids of revoked tokens, and marks of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revocations(BTreeSet<String>);
 
@@ -425,15 +476,27 @@ impl Revocations {
         Self::default()
     }
 
-    /// Parses a list in Kuma's format: ids separated by commas. White space around the ids is ignored.
+    /// Parses a list in Kuma's format: ids separated by commas. White space around the ids is ignored. A UUID in any spelling also
+    /// revokes the token that has it in the usual one.
     pub fn parse(list: &str) -> Self {
-        Self(
-            list.split(',')
-                .map(str::trim)
-                .filter(|id| !id.is_empty())
-                .map(str::to_owned)
-                .collect(),
-        )
+        let ids = list.split(',').map(str::trim).filter(|id| !id.is_empty());
+        let usual = ids.clone().filter_map(|id| Uuid::try_parse(id).ok()).map(|id| id.to_string());
+        Self(ids.map(str::to_owned).chain(usual).collect())
+    }
+
+    /// Returns the list in Kuma's format.
+    pub fn to_text(&self) -> String {
+        Vec::from_iter(self.0.iter().map(String::as_str)).join(",")
+    }
+
+    /// Adds a mark for `key`.
+    pub fn mark(&mut self, mark: KeyMark, key: &VerifyingKey) {
+        self.0.insert(mark.entry(key));
+    }
+
+    /// Whether the list has this mark for `key`.
+    pub fn has_mark(&self, mark: KeyMark, key: &VerifyingKey) -> bool {
+        self.0.contains(&mark.entry(key))
     }
 
     /// Adds the ids of another list.

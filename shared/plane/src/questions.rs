@@ -266,7 +266,13 @@ impl Respondent for ZoneQuestions {
             .filter_map(|zone| zone.name().parse::<ZoneName>().ok());
         let (this, zones): (_, Vec<ZoneName>) = (self.clone(), zones.collect());
         Box::pin(async move {
-            let ask = async |zone: ZoneName| (zone.to_string(), this.ask_zone(&zone, NOBODY, question.clone()).await);
+            let ask = async |zone: ZoneName| {
+                let mut question = question.clone();
+                if let Question::Plan { changes } = &mut question {
+                    mapping::withhold_from(zone.as_str(), changes);
+                }
+                (zone.to_string(), this.ask_zone(&zone, NOBODY, question).await)
+            };
             futures::stream::iter(zones).map(ask).buffered(SURVEYED).collect().await
         })
     }

@@ -47,15 +47,23 @@ struct OfKind {
     /// Digests of the resources that came from each zone, by zone name. They are kept separately because a zone is not sent its own
     /// resources.
     by_zone: RedBlackTreeMapSync<Arc<str>, Sums>,
+    /// Digests of the secrets that only some zones get, by the name of each such zone. They are not part of `all`.
+    for_zone: RedBlackTreeMapSync<Arc<str>, Sums>,
 }
 
 impl OfKind {
     fn count(&mut self, entry: &Entry, change: fn(&mut Sum, digest::Stored)) {
-        change(self.all.entry(entry.needs).or_default(), entry.hash);
-        if let Some(zone) = &entry.from {
-            let mut sums = self.by_zone.get(zone).cloned().unwrap_or_default();
+        let (zones, of_zones) = match entry.only.as_deref() {
+            Some(only) => (only, &mut self.for_zone),
+            None => {
+                change(self.all.entry(entry.needs).or_default(), entry.hash);
+                (entry.from.as_slice(), &mut self.by_zone)
+            }
+        };
+        for zone in zones {
+            let mut sums = of_zones.get(zone).cloned().unwrap_or_default();
             change(sums.entry(entry.needs).or_default(), entry.hash);
-            self.by_zone.insert_mut(zone.clone(), sums);
+            of_zones.insert_mut(zone.clone(), sums);
         }
     }
 
@@ -66,7 +74,10 @@ impl OfKind {
             seen.fold(Sum::default(), |all, (_, sum)| all.plus(*sum))
         };
         let own = recipient.zone.as_ref().and_then(|zone| self.by_zone.get(zone));
-        seen(&self.all).minus(own.map(seen).unwrap_or_default())
+        let limited = recipient.zone.as_ref().and_then(|zone| self.for_zone.get(zone));
+        seen(&self.all)
+            .plus(limited.map(seen).unwrap_or_default())
+            .minus(own.map(seen).unwrap_or_default())
     }
 }
 
@@ -446,7 +457,7 @@ impl Distributor {
     fn place(&mut self, source: ResourceKey, entry: Option<Entry>, touched: &mut BTreeSet<WireKey>) {
         let old = self.by_source.get(&source).cloned();
         if let (Some(old), Some(new)) = (&old, &entry)
-            && (&old.name, &old.version, &old.from, old.needs) == (&new.name, &new.version, &new.from, new.needs)
+            && (&old.name, &old.version, &old.from, &old.only, old.needs) == (&new.name, &new.version, &new.from, &new.only, new.needs)
         {
             return;
         }

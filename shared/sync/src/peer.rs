@@ -122,8 +122,10 @@ impl Features {
     pub const HIDDEN_ZONES: Self = Self(1 << 11);
     /// The peer closes a port that cannot run its guards, see [`ursa_model::kind::mesh::closes_guards`].
     pub const CLOSED_GUARDS: Self = Self(1 << 12);
+    /// The peer can sign proxy tokens with a key of its own. Only diagnoses read this: it never decides which keys a zone gets.
+    pub const OWN_TOKEN_KEYS: Self = Self(1 << 13);
 
-    const NAMES: [(Self, &'static str); 13] = [
+    const NAMES: [(Self, &'static str); 14] = [
         (Self::HASH_SUFFIX, "hash-suffix"),
         (Self::HG_MZ_SELECTOR, "hg-mz-selector"),
         (Self::PRODUCER_POLICY_FLOW, "producer-policy-flow"),
@@ -137,6 +139,7 @@ impl Features {
         (Self::ZONE_DRAINS, "ursa-zone-drains"),
         (Self::HIDDEN_ZONES, "ursa-hidden-zones"),
         (Self::CLOSED_GUARDS, "ursa-closed-guards"),
+        (Self::OWN_TOKEN_KEYS, "ursa-own-token-keys"),
     ];
 
     /// The features that our node metadata announces, in a zone and at the global.
@@ -147,7 +150,8 @@ impl Features {
             .with(Self::REQUEST_RULES)
             .with(Self::ZONE_DRAINS)
             .with(Self::HIDDEN_ZONES)
-            .with(Self::CLOSED_GUARDS);
+            .with(Self::CLOSED_GUARDS)
+            .with(Self::OWN_TOKEN_KEYS);
     /// The features that our zone's gRPC metadata announces.
     pub const OURS_IN_METADATA: Self = Self(Self::ZONE_PING_HEALTH.0 | Self::HASH_SUFFIX.0 | Self::PROGRESS.0);
 

@@ -26,12 +26,15 @@ use kube::{Api, Client, api::PostParams};
 use serde::Deserialize;
 use serde_json::json;
 use time::OffsetDateTime;
-use tokio::sync::watch;
 use tracing::warn;
-use ursa_model::{Kind, Resource, ResourceKey, kind::secret::Secret, labels};
+use ursa_backend::{
+    Site,
+    proxy_signing::{self, NamedKey},
+};
+use ursa_model::{Kind, ResourceKey, labels};
 use ursa_pki::token::{self, DataplaneClaims, Family};
+use ursa_plane::Plane;
 use ursa_runtime::error::Chain;
-use ursa_state::View;
 
 /// The audience that a ServiceAccount token must have.
 pub(super) const AUDIENCE: &str = "ursa-zone";
@@ -43,7 +46,8 @@ const POD: &str = "authentication.kubernetes.io/pod-name";
 #[derive(Clone)]
 struct Identity {
     reviews: Api<TokenReview>,
-    views: watch::Receiver<View>,
+    plane: Plane,
+    site: Site,
     /// The namespace of the installation.
     namespace: String,
 }
@@ -57,10 +61,11 @@ struct Request {
 }
 
 /// Builds the router for `POST /token`, which the data-plane server adds to its own.
-pub(super) fn router(client: &Client, namespace: &str, views: watch::Receiver<View>) -> Router {
+pub(super) fn router(client: &Client, namespace: &str, plane: Plane, site: Site) -> Router {
     let identity = Identity {
         reviews: Api::all(client.clone()),
-        views,
+        plane,
+        site,
         namespace: namespace.to_owned(),
     };
     Router::new().route("/token", post(answer)).with_state(Arc::new(identity))
@@ -111,7 +116,7 @@ impl Identity {
                 format!("the ServiceAccount token belongs to {whose}, not to {}", request.name),
             ));
         };
-        let view = self.views.borrow().clone();
+        let view = self.plane.store.view();
         let key =
             ResourceKey::new(Kind::Dataplane, &request.mesh, &request.name).map_err(|why| (StatusCode::BAD_REQUEST, why.to_string()))?;
         let mut claims = DataplaneClaims {
@@ -129,8 +134,10 @@ impl Identity {
             let stored = view.get(&key).ok_or_else(|| unavailable(format!("{key} does not exist yet")))?;
             claims.workload = stored.label(labels::WORKLOAD).unwrap_or_default().to_owned();
         }
+        let signer = proxy_signing::signer(&self.plane, &self.site, &view, &request.mesh).await;
+        let signer = signer.map_err(|why| unavailable(format!("the zone's signing key is not stored yet: {}", Chain(&why))))?;
         // Signing takes a millisecond, which is too long for an async thread.
-        let signed = tokio::task::spawn_blocking(move || sign(&view, &claims)).await;
+        let signed = tokio::task::spawn_blocking(move || sign(signer.as_ref(), &claims)).await;
         signed
             .map_err(|error| error.to_string())
             .and_then(|signed| signed)
@@ -149,14 +156,9 @@ fn caller(status: &TokenReviewStatus) -> Option<Caller> {
     })
 }
 
-fn sign(view: &View, claims: &DataplaneClaims) -> Result<String, String> {
+fn sign(signer: Option<&NamedKey>, claims: &DataplaneClaims) -> Result<String, String> {
     let family = Family::dataplane(&claims.mesh);
-    let content = |secret: &Resource| secret.spec::<Secret>().ok().and_then(|secret| secret.bytes()).unwrap_or_default();
-    let secrets: Vec<(String, Vec<u8>)> = view
-        .list_in(Kind::Secret, &claims.mesh)
-        .map(|secret| (secret.name().to_owned(), content(secret)))
-        .collect();
-    let named = secrets.iter().map(|(name, content)| (name.as_str(), content.as_slice()));
+    let named = signer.map(|(name, content)| (name.as_str(), content.as_slice()));
     let (id, key) = family.signing_key(named).map_err(|why| Chain(&why).to_string())?;
     let issued = token::issue(&key, &id, claims, LIFE, OffsetDateTime::now_utc());
     issued.map(|issued| issued.token).map_err(|why| Chain(&why).to_string())

@@ -144,8 +144,8 @@ impl Cluster {
     }
 
     /// Builds the HTTP routes that only sidecars in Kubernetes Pods call.
-    pub fn router(&self, host: &Host) -> axum::Router {
-        identity::router(&self.client, &self.config.namespace, host.plane.store.subscribe())
+    pub fn router(&self, host: &Host, site: ursa_backend::Site) -> axum::Router {
+        identity::router(&self.client, &self.config.namespace, host.plane.clone(), site)
     }
 
     /// Fills the host's store from the cluster, and keeps the two in sync from now on.

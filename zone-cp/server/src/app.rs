@@ -50,7 +50,7 @@ use crate::{
     ingresses::{IngressMetrics, Prober, Reachability},
     inspection::Inspection,
     metrics::XdsMetrics,
-    monitoring,
+    monitoring, own_keys,
     proxy_metrics::ProxyRevisions,
     quotas::RateLimiter,
     reconcile::Reconciler,
@@ -157,6 +157,7 @@ async fn serve(
             .await?;
     }
     host.ensure_defaults(&site).await?;
+    own_keys::start(host);
     if cluster.is_some() && !config.is_federated() {
         host.complete_meshes(site.clone());
     }
@@ -178,6 +179,11 @@ async fn serve(
         .lock()
         .register_collector(Box::new(ProxyRevisions(connections.clone())));
     let (global, status) = config.is_federated().then(|| client(host, &zone, config)).transpose()?.unzip();
+    let checked = world_views.clone();
+    host.add_check("token-binding", move || {
+        let world = checked.borrow().clone();
+        crate::dp::binding::findings(&world)
+    });
     let hold = recovery::start(host, config, world_views.clone(), global.as_ref().zip(status));
     let zone_acks = global.as_ref().map(|client| Arc::new(client.zone_acks()) as Arc<dyn OtherZones>);
     let reconciler = Reconciler {
@@ -244,7 +250,7 @@ async fn serve(
         zone_acks,
         quotas,
         scaler: cluster.map(Cluster::scaler),
-        more: cluster.map(|cluster| cluster.router(host)).unwrap_or_default(),
+        more: cluster.map(|cluster| cluster.router(host, site.clone())).unwrap_or_default(),
     };
     serve_proxies(host, &zone, config.dp_server.address, proxies).await?;
     serve_monitoring(host, config, world_views).await?;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use ursa_test_kit::workloads::{Call, Caller, Protocol, Server};
 
 use super::{Clouds, HostApi, until};
-use crate::builder::{Proxy, port};
+use crate::builder::{Part, Proxy, port};
 use crate::client::{Api, Target};
 
 /// The ports of the backend, with their protocols.
@@ -162,7 +162,10 @@ impl Clouds {
     async fn start_proxy(&mut self, zone: &str, ip: Ipv4Addr, proxy: Proxy<'_>) -> anyhow::Result<()> {
         let (host, ca_file) = (self.host(zone).clone(), self.builder().ca_file(zone));
         let proxy = proxy.readiness((ip, port::READINESS));
-        let spec = proxy.spec(&self.zone(zone)?, &[host.address()], &ca_file).await?;
+        // A zone of 0.5 has no key with which it could issue tokens for a new mesh.
+        let is_older = self.builder().options.older.contains_key(&Part::zone(zone));
+        let issuer = if is_older { self.node(1)? } else { self.zone(zone)? };
+        let spec = proxy.spec(&issuer, &[host.address()], &ca_file).await?;
         let spec = self
             .proxy_environment
             .iter()

@@ -4,6 +4,7 @@ use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
+use ursa_harness::builder::Issuer as _;
 use ursa_harness::clouds::proxies::{Destination, resource};
 use ursa_harness::clouds::{Clouds, node_name};
 use ursa_harness::mesh::topology::port;
@@ -104,8 +105,7 @@ async fn the_global_names_a_full_disk_and_what_zones_hold_after_a_restore() {
     .await;
     let global = clouds.node(1).unwrap();
     global.put(json!({"type": "Mesh", "name": "later"})).await.unwrap();
-    let signing_key = "/meshes/later/secrets/dataplane-token-signing-key-later-1";
-    let key = global.get(signing_key).await.unwrap()["data"].take();
+    let token = global.issue("dataplane", &json!({"mesh": "later"})).await.unwrap();
     let default_retry = "/meshes/later/meshretries/mesh-retry-all-later";
     global.call(http::Method::DELETE, default_retry, None).await.unwrap();
     let timeout = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "47s"}}]});
@@ -169,11 +169,8 @@ async fn the_global_names_a_full_disk_and_what_zones_hold_after_a_restore() {
     let global = clouds.node(1).unwrap();
     assert_eq!(global.get("/meshes/default/meshtimeouts/kept").await.unwrap()["spec"], timeout);
     global.get("/meshes/later").await.unwrap();
-    assert_eq!(
-        global.get(signing_key).await.unwrap()["data"],
-        key,
-        "tokens of that mesh stay valid"
-    );
+    let renewed = global.issue("renew", &json!({"token": token})).await;
+    renewed.expect("tokens of that mesh stay valid, and a new key signs");
     global.get(default_retry).await.expect_err("a deleted default policy stays deleted");
     global.get("/meshes/default/meshtrafficpermissions/shut").await.unwrap_err();
     is_served_by(&of_west, None).await;

@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::tokens::{KeyRotation, Revocation, RotationStep, TokenChange, TokenKind};
+use ursa_api::tokens::{KeyRotation, KeySharing, Revocation, RotationStep, TokenChange, TokenInfo, TokenKind, TokenList, UNLISTED};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::contexts::Contexts;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::check::tokens::describe;
+use ursa_pki::token::{VerifyingKey, is_signed_by};
+use ursa_runtime::text;
 
 use super::{Kind, explain_absence};
 use crate::access::{Access, InMesh, read_token};
@@ -25,7 +27,7 @@ pub struct Revoke {
     /// The token's kind, if the list does not show the token
     #[arg(long, value_enum, ignore_case = true)]
     kind: Option<Kind>,
-    /// Revoke even your own token, or an id that is no UUID
+    /// Revoke even your own token, a token of another key, or an id that is no UUID
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -38,13 +40,22 @@ pub struct RotateKey {
     #[arg(value_enum, ignore_case = true)]
     kind: Kind,
     /// Remove the old keys, after their tokens were replaced
-    #[arg(long)]
+    #[arg(long, group = "forcible")]
     finish: bool,
+    /// For dataplane: let each zone sign with its own key, which no other zone accepts
+    #[arg(long, group = "forcible")]
+    per_zone: bool,
+    /// For dataplane: give the private keys to all zones, as Kuma needs. Each zone can then get the identities of all others
+    #[arg(long, conflicts_with_all = ["finish", "per_zone", "force"])]
+    share_with_zones: bool,
     /// Add a key, and end all old tokens now
     #[arg(long, conflicts_with = "finish")]
     revoke_old: bool,
-    /// With --finish: even if zones or proxies still use old tokens
-    #[arg(long, requires = "finish", conflicts_with = "revoke_old")]
+    /// The old keys have leaked: add a key, and renew no token until --finish
+    #[arg(long, conflicts_with_all = ["finish", "revoke_old"])]
+    leaked: bool,
+    /// With --finish: even if zones or proxies still use old tokens. With --per-zone: even if zones are too old for it
+    #[arg(long, requires = "forcible", conflicts_with = "revoke_old")]
     force: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
@@ -53,13 +64,12 @@ pub struct RotateKey {
     pub place: InMesh,
 }
 
-/// Sends a change of tokens, and prints its result. The zones store a change within milliseconds, so the request waits for them.
+/// Sends a change of tokens, and prints what was done. The zones store a change within milliseconds, so the request waits for them.
 fn change(client: &mut Client, action: &str, body: &Value, kind: Option<TokenKind>) -> Result<TokenChange> {
     let waits = kind != Some(TokenKind::User) && client.find("/zones/_applied").is_ok_and(|applied| applied.is_some());
     let path = format!("/tokens/{action}{}", if waits { "?wait=5s" } else { "" });
     let change: TokenChange = typed(&client.call(Method::POST, &path, Some(body)).map_err(explain_absence)?.body)?;
     note(&change.done);
-    change.warnings.iter().for_each(|warning| warn(warning));
     Ok(change)
 }
 
@@ -67,24 +77,59 @@ fn mesh_of(kind: Option<TokenKind>, mesh: String) -> String {
     if kind == Some(TokenKind::Dataplane) { mesh } else { String::new() }
 }
 
+/// Returns whether the control plane has signed the token of a user or zone, or `None` if that is not known. The token is not sent,
+/// because this control plane must not get the token of another.
+fn is_issuer(client: &mut Client, token: &str, facts: &TokenInfo) -> Result<Option<bool>> {
+    // Zones sign the tokens of proxies too, and a revocation applies to all keys.
+    if facts.kind == TokenKind::Dataplane {
+        return Ok(None);
+    }
+    let list: TokenList = client.read_as("/tokens").map_err(explain_absence)?;
+    let has_signed = |pem: &String| VerifyingKey::parse(pem.as_bytes()).is_ok_and(|key| is_signed_by(token, &key));
+    let is_own = list.items.iter().any(|listed| listed.id == facts.id) || list.public_keys.iter().any(has_signed);
+    Ok((!list.public_keys.is_empty()).then_some(is_own))
+}
+
 impl Revoke {
+    /// Returns the token and its facts, if the user has given a token and not only an id.
+    fn token(&self) -> Result<Option<(String, TokenInfo)>> {
+        let described = |token: String| describe(&token).map(|facts| (token, facts));
+        let Some(file) = &self.file else {
+            return Ok(self.id.as_deref().and_then(|id| text::jwt(id).ok()).and_then(described));
+        };
+        let token = text::jwt(&read_token(file)?).map_err(|why| Error::usage(format!("{}: {why}", file.display())))?;
+        let wrong = || Error::usage(format!("{} has no token of a user, zone or proxy", file.display()));
+        described(token).map(Some).ok_or_else(wrong)
+    }
+
     pub fn run(&self) -> Result<()> {
-        let (mut client, mesh) = self.place.open()?;
-        let given = self.id.as_deref().unwrap_or_default().trim();
-        let token = match &self.file {
-            Some(file) => Some(
-                describe(&read_token(file)?)
-                    .ok_or_else(|| Error::usage(format!("{} has no token of a user, zone or proxy", file.display())))?,
-            ),
-            None => describe(given),
+        let (mut client, _) = self.place.open()?;
+        let (mut is_own, force) = (None, self.force);
+        let (id, kind, mesh) = match self.token()? {
+            Some((token, facts)) => {
+                is_own = is_issuer(&mut client, &token, &facts)?;
+                if is_own == Some(false) && !force {
+                    return Err(Error::failed(format!(
+                        "nothing was revoked: no key of this control plane has signed the token of {}. Run the command against the \
+                         control plane that has issued it; each zone has its own users",
+                        facts.title()
+                    )));
+                }
+                (facts.id, Some(facts.kind), facts.mesh)
+            }
+            None => {
+                let (id, kind) = (self.id.as_deref().unwrap_or_default().trim(), self.kind.map(TokenKind::from));
+                // The context's mesh would be a guess, and a wrong mesh revokes nothing.
+                (id.to_owned(), kind, mesh_of(kind, self.place.mesh.clone().unwrap_or_default()))
+            }
         };
-        let kind = self.kind.map(TokenKind::from);
-        let (id, kind, mesh) = match token {
-            Some(token) => (token.id, Some(token.kind), token.mesh),
-            None => (given.to_owned(), kind, mesh_of(kind, mesh)),
-        };
-        let force = self.force;
-        change(&mut client, "revoke", &json!(Revocation { id, kind, mesh, force }), kind).map(drop)
+        let changed = change(&mut client, "revoke", &json!(Revocation { id, kind, mesh, force }), kind)?;
+        let warnings = changed
+            .warnings
+            .iter()
+            .filter(|warning| is_own != Some(true) || *warning != UNLISTED);
+        warnings.for_each(|warning| warn(warning));
+        Ok(())
     }
 }
 
@@ -102,6 +147,11 @@ impl RotateKey {
             (true, _) => RotationStep::Finish,
             (_, true) => RotationStep::RevokeOld,
             _ => RotationStep::Begin,
+        };
+        let sharing = match (self.per_zone, self.share_with_zones) {
+            (true, _) => Some(KeySharing::PerZone),
+            (_, true) => Some(KeySharing::ShareWithZones),
+            _ => None,
         };
         let question = match kind {
             TokenKind::User => "End the old tokens of all users? You get a new one.".to_owned(),
@@ -124,9 +174,24 @@ impl RotateKey {
         let changed = change(
             &mut client,
             "rotate-key",
-            &json!(KeyRotation { kind, mesh, step, force }),
+            &json!(KeyRotation {
+                kind,
+                mesh,
+                step,
+                leaked: self.leaked,
+                sharing,
+                force
+            }),
             Some(kind),
         )?;
+        changed.warnings.iter().for_each(|warning| warn(warning));
+        note(match step {
+            RotationStep::Begin if self.leaked => "No token is renewed until you finish the rotation, so issue new ones.",
+            RotationStep::Begin if kind != TokenKind::User => {
+                "Whoever has an old key can renew a token under the new one. After a leak, repeat the command with --leaked."
+            }
+            _ => "Make a new backup, because the last one lacks this change.",
+        });
         if step == RotationStep::Begin {
             note(&format!(
                 "Replace them: `ursactl token list {kind}` shows the key of each. Then run `{finish}`."

@@ -3,11 +3,19 @@
 use serde_json::from_value;
 use ursa_model::{
     Kind, Violations,
-    kind::{mesh_identity::MeshIdentity, mesh_trust::MeshTrust, secret::Secret},
+    kind::{
+        mesh_identity::MeshIdentity,
+        mesh_trust::MeshTrust,
+        secret::{self, Secret},
+    },
+    name::is_dns1035_label,
 };
-use ursa_pki::token::Family;
+use ursa_pki::token::{Family, VerifyingKey};
 
-use super::Candidate;
+use super::{Candidate, label_field};
+
+/// Maximum number of zones to which a secret can be limited.
+const MAX_ZONES: usize = 256;
 
 /// Whether a resource may contain keys or certificates, whose validation is too slow for an async thread that serves many writes.
 pub fn holds_credentials(kind: Kind, mesh: &str, name: &str) -> bool {
@@ -23,14 +31,36 @@ pub fn token_family(kind: Kind, mesh: &str, name: &str) -> Option<Family> {
     }
 }
 
-/// Validates a secret that holds a token signing key or a token revocation list.
+/// Validates a secret that holds a token signing key or a token revocation list, and the zones of any secret.
 pub(super) fn check_token_secret(candidate: &Candidate<'_>, found: &mut Violations) {
     if let Some(family) = token_family(candidate.kind, candidate.mesh, candidate.name)
         // Skip a secret without data, because its parser has already reported that error.
         && let Some(content) = from_value::<Secret>(candidate.spec.clone()).ok().and_then(|secret| secret.bytes())
         && let Err(why) = family.check(candidate.name, &content)
+        // A restore takes the public half of a key of proxy tokens from a zone.
+        && !(candidate.kind == Kind::Secret && secret::is_withheld(candidate.labels) && VerifyingKey::parse(&content).is_ok())
     {
         found.add("data", why.to_string());
+    }
+    check_zones(candidate, found);
+}
+
+/// Validates the label that limits a secret to some zones.
+fn check_zones(candidate: &Candidate<'_>, found: &mut Violations) {
+    let Some(zones) = secret::zones(candidate.labels) else { return };
+    let field = label_field(secret::ZONES);
+    if !matches!(candidate.kind, Kind::Secret | Kind::GlobalSecret) {
+        found.add(field, "limits only a Secret or a GlobalSecret: every zone would get this resource");
+    } else if token_family(candidate.kind, candidate.mesh, candidate.name).is_some() {
+        found.add(
+            field,
+            "cannot limit the keys or revocations of tokens, because every zone needs them",
+        );
+    } else if zones.len() > MAX_ZONES || !zones.iter().all(|zone| is_dns1035_label(zone)) {
+        found.add(
+            field,
+            format!("must be 1 to {MAX_ZONES} names of zones, separated by commas, or * for all zones"),
+        );
     }
 }
 

@@ -1,12 +1,37 @@
 //! Secret (in a mesh) and GlobalSecret: base64 data under a name.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Spec;
-use crate::validate::Violations;
+use crate::{labels::Labels, validate::Violations};
+
+/// Label of a secret: the zones that get it, separated by commas. Without the label, or with `*`, every zone gets it.
+pub const ZONES: &str = "ursa.io/zones";
+/// Label of a key that signs proxy tokens: [`GLOBAL_ONLY`], [`IMPORTED`] or [`SHARED`]. See [`is_withheld`].
+pub const PRIVATE_KEY: &str = "ursa.io/private-key";
+/// The value of [`PRIVATE_KEY`] for a key whose private half no zone has seen.
+pub const GLOBAL_ONLY: &str = "global-only";
+/// The value of [`PRIVATE_KEY`] for a key that a user has stored. Zones get its public half, but may know the private half from elsewhere.
+pub const IMPORTED: &str = "imported";
+/// The value of [`PRIVATE_KEY`] for a key with which every zone can sign tokens that all zones accept.
+pub const SHARED: &str = "shared-with-all-zones";
+/// Label of a zone's own signing key: the number and fingerprint of the global control plane's key whose removal ends it.
+pub const ENDS_WITH_KEY: &str = "ursa.io/ends-with-key";
+
+/// Returns the only zones that get a secret with these labels, or `None` if every zone gets it.
+pub fn zones(labels: &Labels) -> Option<BTreeSet<&str>> {
+    let list = labels.get(ZONES).filter(|list| *list != "*")?;
+    Some(list.split(',').map(str::trim).collect())
+}
+
+/// Whether zones get only the public half of a signing key with these labels. A key from 0.5 or earlier lacks the label [`PRIVATE_KEY`],
+/// and is shared. An unknown value withholds the private half.
+pub fn is_withheld(labels: &Labels) -> bool {
+    labels.get(PRIVATE_KEY).is_some_and(|value| value != SHARED)
+}
 
 /// Largest secret, in bytes of its base64 text.
 const MAX_DATA: usize = 1024 * 1024;
@@ -62,6 +87,11 @@ impl Secret {
     /// Returns the decoded data as UTF-8 text. Use it for PEM keys and certificates.
     pub fn text(&self) -> Option<String> {
         String::from_utf8(self.bytes()?).ok()
+    }
+
+    /// Whether the data is marked as a public key in PEM.
+    pub fn is_public_key(&self) -> bool {
+        self.text().is_some_and(|text| text.contains("PUBLIC KEY-----"))
     }
 }
 

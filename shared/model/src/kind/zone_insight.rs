@@ -39,6 +39,9 @@ pub struct ZoneInsight {
     /// Whether the zone follows the Mesh label `ursa.io/guards`. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_closed_guards: bool,
+    /// Whether the zone can sign proxy tokens with a key of its own. An Ursa extension.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ursa_own_token_keys: bool,
 }
 
 /// The zone's sync progress, as revisions of the global control plane in decimal strings.

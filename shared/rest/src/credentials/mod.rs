@@ -3,6 +3,7 @@ mod enrolments;
 pub(crate) mod records;
 mod revocation;
 mod tokens;
+mod zone_keys;
 
 pub(crate) fn routes() -> Vec<crate::Route> {
     let all = [enrolments::routes(), tokens::routes(), records::routes(), revocation::routes()];

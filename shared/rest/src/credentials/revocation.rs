@@ -5,15 +5,17 @@
 use std::{fmt, time::Duration};
 
 use time::OffsetDateTime;
-use ursa_api::tokens::{KeyRotation, Revocation, RotationStep, TokenChange, TokenInfo, TokenKind};
-use ursa_backend::{bootstrap, defaults, keys};
+use ursa_api::tokens::{KeyRotation, Revocation, RotationStep, TokenChange, TokenInfo, TokenKind, TokenState, UNLISTED};
+use ursa_backend::{bootstrap, defaults, keys, revocations};
 use ursa_diagnosis::{check::tokens::describe, listed};
 use ursa_model::{Kind, Origin, ResourceKey};
-use ursa_pki::token::{self, SigningKey, UserClaims, stored::Purpose};
+use ursa_pki::token::{self, KeyMark, Revocations, SigningKey, UserClaims, VerifyingKey, stored::Purpose};
+use ursa_runtime::error::Chain;
 use ursa_state::{Applied, Catalog, Op};
 use uuid::Uuid;
 
 use super::records::{self, family};
+use super::zone_keys;
 use crate::access::auth::bearer;
 use crate::base::{Answer, Error, ok};
 use crate::routing::{Call, Input, Route};
@@ -21,8 +23,6 @@ use crate::writing::{Write, WriteId, commit_with};
 use crate::{reading::wait, routes};
 
 const INVALID: &str = "Invalid request";
-/// Maximum size of a revocation list in bytes, so that it fits into a Secret. It holds about 19,000 ids.
-const MAX_LIST: usize = 700 * 1024;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { [tag: "Access", query: [WAIT]]
@@ -76,7 +76,17 @@ async fn new_administrator(call: &Call, (key_id, key): (String, SigningKey), cha
         .map_err(failed)
 }
 
-async fn commit(call: &Call, id: WriteId, subject: String, ops: Vec<Op>, change: TokenChange) -> Answer<TokenChange> {
+async fn commit(call: &Call, id: WriteId, subject: String, mut ops: Vec<Op>, mut change: TokenChange) -> Answer<TokenChange> {
+    if call.api().site.is_global() {
+        let ledger = revocations::ledger_after(&call.catalog, &ops, 0).await;
+        match ledger {
+            Ok(op) => ops.push(op),
+            Err(why) => change.warnings.push(format!(
+                "make a backup now: the zones keep no copy of this change, so a restore would undo it ({})",
+                Chain(&why)
+            )),
+        }
+    }
     let write = Write::new(subject, ops, change.warnings.clone(), id, wait::asked(call)?);
     let answer = |applied: &Applied, _: Option<&Catalog>, warnings| match &applied.rejected {
         None => ok(&TokenChange {
@@ -88,8 +98,30 @@ async fn commit(call: &Call, id: WriteId, subject: String, ops: Vec<Op>, change:
     commit_with(call, write, answer).await
 }
 
-/// Returns the token that a revocation means.
-async fn find(call: &Call, Revocation { id, kind, mesh, force }: Revocation) -> Result<TokenInfo, Error> {
+/// Returns the mesh of a proxy's token for which none is given.
+fn only_mesh(call: &Call) -> Result<String, Error> {
+    match call.catalog.list(Kind::Mesh).as_slice() {
+        [only] => Ok(only.name().to_owned()),
+        _ => Err(Error::invalid_field(
+            INVALID,
+            "mesh",
+            "must be given, because no listed token has this id: add --mesh, or give the token with --file",
+        )),
+    }
+}
+
+/// Returns a warning that names the valid tokens which the holder of a user's token has issued.
+fn issued_by(all: &[TokenInfo], user: &TokenInfo) -> Option<String> {
+    let is_left = |token: &&TokenInfo| {
+        token.state == TokenState::Valid && token.id != user.id && token.issued_by == user.holder && token.issued_at >= user.issued_at
+    };
+    let left = listed(all.iter().filter(is_left).map(|token| format!("{} ({})", token.id, token.title())));
+    (user.kind == TokenKind::User && !user.holder.is_empty() && !left.is_empty())
+        .then(|| format!("the tokens that {} has issued stay valid: {left}", user.holder))
+}
+
+/// Returns the token that a revocation means. `all` has the listed tokens.
+fn find(call: &Call, all: &[TokenInfo], Revocation { id, kind, mesh, force }: Revocation) -> Result<TokenInfo, Error> {
     if id.is_empty() || id.len() > 256 || !id.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
         return Err(Error::invalid_field(
             INVALID,
@@ -97,11 +129,11 @@ async fn find(call: &Call, Revocation { id, kind, mesh, force }: Revocation) -> 
             "must be the id of one token, as `ursactl token list` shows it",
         ));
     }
-    let all = records::list(call).await.items;
+    let spellings = Revocations::parse(&id);
     let refuse = |field, why: String| Err(Error::invalid_field(INVALID, field, why));
     let meant = all.iter().filter(|token| token.holder == id || token.id.starts_with(&id));
     let meant = listed(meant.map(|token| format!("{} ({})", token.id, token.title())));
-    match (all.iter().find(|token| token.id == id), kind) {
+    match (all.iter().find(|token| spellings.contains(&token.id)), kind) {
         (Some(token), Some(kind)) if kind != token.kind => refuse("kind", format!("is wrong: this is the token of {}", token.title())),
         (Some(token), _) => Ok(token.clone()),
         (None, _) if !meant.is_empty() && !force => refuse("id", format!("must be a whole id, such as {meant}")),
@@ -113,7 +145,11 @@ async fn find(call: &Call, Revocation { id, kind, mesh, force }: Revocation) -> 
         (None, Some(kind)) => Ok(TokenInfo {
             id,
             kind,
-            mesh,
+            mesh: if kind == TokenKind::Dataplane && mesh.is_empty() {
+                only_mesh(call)?
+            } else {
+                mesh
+            },
             ..TokenInfo::default()
         }),
         (None, None) => refuse("kind", "must be given, because no listed token has this id".to_owned()),
@@ -123,10 +159,12 @@ async fn find(call: &Call, Revocation { id, kind, mesh, force }: Revocation) -> 
 async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
     let (request, write) = body.write_request(&call, None, " with the field id").await?;
     let force = request.force;
-    let token = find(&call, request).await?;
+    let all = records::list(&call).await.items;
+    let token = find(&call, &all, request)?;
+    let mut revoked = Revocations::parse(&token.id);
     let (TokenInfo { id, kind, mesh, .. }, site) = (&token, &call.api().site);
     check_scope(&call, *kind, mesh)?;
-    if *kind == TokenKind::User && call.caller.jti.as_ref() == Some(id) && !force {
+    if *kind == TokenKind::User && call.caller.jti.as_ref().is_some_and(|own| revoked.contains(own)) && !force {
         return Err(Error::conflict(
             "this is the token of your own request, so you would lock yourself out: use another token, or add --force",
         ));
@@ -134,15 +172,19 @@ async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
     let is_unknown = token.expires_at == 0;
     let mut change = TokenChange {
         done: match is_unknown {
+            true if !mesh.is_empty() => format!("The id {id} is revoked among the {kind} tokens of mesh {mesh}."),
             true => format!("The id {id} is revoked among this control plane's {kind} tokens."),
             false => format!("The token {id} of {} is revoked.", token.title()),
         },
         ..TokenChange::default()
     };
-    if is_unknown {
-        let advice = "no listed token has this id. If a zone or another control plane has issued the token, it stays valid there";
-        change.warnings.push(advice.to_owned());
-    }
+    // Every zone obeys the global's revocations of proxy tokens, also for the tokens that the zone has signed.
+    let unlisted = match *kind == TokenKind::Dataplane && site.is_global() {
+        true => "no listed token has this id. The revocation applies in all zones, but only to a token of this mesh",
+        false => UNLISTED,
+    };
+    change.warnings.extend(is_unknown.then(|| unlisted.to_owned()));
+    change.warnings.extend(issued_by(&all, &token));
     let mut name = family(*kind, mesh).revocations().to_owned();
     if *kind == TokenKind::Dataplane && site.is_federated() {
         name.insert_str(0, keys::KEPT_PREFIX);
@@ -151,13 +193,9 @@ async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
             .push("other zones still accept the token: revoke it at the global control plane too".to_owned());
     }
     let key = secret_key(mesh, &name)?;
-    let stored = call.catalog.get(&key).map(|list| keys::content(list)).unwrap_or_default();
-    let stored = String::from_utf8_lossy(&stored);
-    let others = stored.split(',').map(str::trim).filter(|other| !other.is_empty() && other != id);
-    let mut ids: Vec<&str> = others.chain([id.as_str()]).collect();
-    ids.sort_unstable();
-    let list = ids.join(",");
-    if list.len() > MAX_LIST {
+    revoked.extend(&revocations::list(&call.catalog, &key));
+    let list = revoked.to_text();
+    if list.len() > revocations::MAX_BYTES {
         return Err(Error::conflict(format_args!(
             "{key} is full: end the old tokens with `ursactl token rotate-key`, and then delete it"
         )));
@@ -178,7 +216,8 @@ async fn require_unused(call: &Call, request: &KeyRotation, newest: &str) -> Res
     let old = list
         .items
         .iter()
-        .filter(|token| (token.kind, &token.mesh) == (request.kind, &request.mesh) && token.key_id != newest);
+        .filter(|token| (token.kind, &token.mesh) == (request.kind, &request.mesh) && token.used_by.count > 0)
+        .filter(|token| token.key_id != newest || zone_keys::predates_newest_key(call, token));
     let users: Vec<&String> = old.flat_map(|token| &token.used_by.names).collect();
     let why = match (users.is_empty(), list.missing.is_empty()) {
         (false, _) => format!("{} still use tokens of an old key: give them new tokens", listed(users)),
@@ -205,14 +244,37 @@ fn new_callers_token(call: &Call, (key_id, key): &(String, SigningKey)) -> Resul
     Ok(Some(token::issue(key, key_id, &valid.claims, life, now).map_err(failed)?.token))
 }
 
+/// Returns the operation that marks the old keys of a rotation as leaked or as removed. An ordinary first step marks none.
+fn mark_keys(call: &Call, request: &KeyRotation, old: &[(u64, ResourceKey)]) -> Result<Option<Op>, Error> {
+    let mark = match (request.step, request.leaked) {
+        (RotationStep::Begin, false) => return Ok(None),
+        (RotationStep::Begin, true) if request.kind != TokenKind::User => KeyMark::Leaked,
+        (_, false) => KeyMark::Removed,
+        (_, true) => {
+            let why = "only begins a rotation for zones or proxies. End the tokens of users with --revoke-old";
+            return Err(Error::invalid_field(INVALID, "leaked", why));
+        }
+    };
+    let key = secret_key(&request.mesh, family(request.kind, &request.mesh).revocations())?;
+    let mut list = revocations::list(&call.catalog, &key);
+    for public in old
+        .iter()
+        .filter_map(|(_, key)| VerifyingKey::parse(&keys::content(call.catalog.get(key)?)).ok())
+    {
+        list.mark(mark, &public);
+    }
+    defaults::set_secret(&call.api().site, &call.catalog, key, list.to_text().as_bytes())
+        .map(Some)
+        .map_err(failed)
+}
+
 async fn rotate(call: Call, body: Input<KeyRotation>) -> Answer<TokenChange> {
     let (request, write) = body.write_request(&call, None, " with the field kind").await?;
     let (KeyRotation { kind, mesh, step, .. }, site) = (&request, &call.api().site);
     check_scope(&call, *kind, mesh)?;
-    if *kind == TokenKind::Dataplane && site.is_federated() {
-        return Err(Error::conflict(
-            "the global control plane has the keys of dataplane tokens: ask there",
-        ));
+    zone_keys::check_sharing(&call, &request)?;
+    if let Some((ops, change)) = zone_keys::end_own(&call, &request)? {
+        return commit(&call, write, format!("own signing keys in mesh {mesh}"), ops, change).await;
     }
     let family = family(*kind, mesh);
     let secrets = keys::of_family(&call.catalog, &family, mesh);
@@ -248,6 +310,7 @@ async fn rotate(call: Call, body: Input<KeyRotation>) -> Answer<TokenChange> {
         signer = Some((next.to_string(), key));
         next
     };
+    ops.extend(mark_keys(&call, &request, &old)?);
     change.done = format!("Key {newest} signs new {kind} tokens.");
     if *step == RotationStep::Begin {
         change.done += " The old tokens are still valid.";
@@ -255,6 +318,7 @@ async fn rotate(call: Call, body: Input<KeyRotation>) -> Answer<TokenChange> {
         change.done += " The old keys are removed, and their tokens are refused.";
         ops.extend(old.into_iter().map(|(_, key)| Op::delete(key)));
     }
+    zone_keys::complete(&call, &request, &mut ops, &mut change);
     if *kind == TokenKind::User && *step != RotationStep::Begin {
         let signer = match signer {
             Some(made) => made,

@@ -12,13 +12,11 @@ use time::OffsetDateTime;
 use tokio::task::spawn_blocking;
 use tracing::error;
 use ursa_api::tokens::NodeAddresses;
-use ursa_backend::{fleet, keys};
-use ursa_model::{
-    Kind, ResourceKey, Violations,
-    duration::GoDuration,
-    kind::access_role::{Access, Action, token_tags},
-    name,
+use ursa_backend::{
+    bootstrap, fleet, keys,
+    proxy_signing::{self, NamedKey},
 };
+use ursa_model::{Kind, ResourceKey, Violations, duration::GoDuration, kind::access_role::Access, name};
 use ursa_pki::token::{
     self, Claims, DataplaneClaims, Family, IssueError, Issued, UnverifiedClaims, UserClaims, Validated, ZoneClaims, stored::NoKey,
 };
@@ -83,14 +81,7 @@ async fn dataplane(call: Call, body: Input<DataplaneTokenRequest>) -> RawAnswer 
         workload: request.workload,
         machine: None,
     };
-    let tags = token_tags(&claims.workload, claims.tags.clone());
-    call.require(
-        &[Action::DataplaneToken {
-            mesh: &claims.mesh,
-            tags: &tags,
-        }],
-        "generate dataplane token",
-    )?;
+    call.require_token(&claims, "generate dataplane token")?;
     let mut found = Violations::default();
     if claims.mesh.is_empty() {
         found.add("mesh", "cannot be empty");
@@ -106,7 +97,7 @@ async fn dataplane(call: Call, body: Input<DataplaneTokenRequest>) -> RawAnswer 
     let family = Family::dataplane(&claims.mesh);
     let mesh = claims.mesh.clone();
     let subject = format!("{}/{}", claims.mesh, claims.name);
-    issue(&call, family, mesh, claims, life, subject).await
+    issue(&call, family, mesh, claims, life, subject.into()).await
 }
 
 /// Returns the advice for a token request with an unsupported proxy type. Kuma had types for zone proxies until 2.14; since 3.0 every proxy is a Dataplane.
@@ -145,7 +136,7 @@ async fn zone(call: Call, body: Input<ZoneTokenRequest>) -> RawAnswer {
     }
     let life = life(&valid_for, Some(DEFAULT_LIFE), &mut found);
     refuse(found)?;
-    let subject = claims.zone.clone();
+    let subject = claims.zone.clone().into();
     issue(&call, Family::zone(), String::new(), claims, life, subject).await
 }
 
@@ -176,7 +167,7 @@ async fn user(call: Call, body: Input<UserTokenRequest>) -> RawAnswer {
     }
     let life = life(&valid_for, None, &mut found);
     refuse(found)?;
-    let subject = claims.name.clone();
+    let subject = claims.name.clone().into();
     issue(&call, Family::user(), String::new(), claims, life, subject).await
 }
 
@@ -215,15 +206,35 @@ async fn holder(call: &Call, body: Input<RenewalRequest>) -> Result<(Holder, Dur
     Ok((holder, claimed.life))
 }
 
+/// Refuses a renewal while a leaked key is accepted. Otherwise a forged token could be exchanged for one that outlives the key.
+fn require_no_leak(call: &Call, family: &Family, mesh: &str) -> Result<(), Error> {
+    match keys::known(&call.catalog, family, mesh).has_leaked_key() {
+        true => Err(Error::conflict(format_args!(
+            "a signing key has leaked, so no token is renewed until its rotation is finished: get a new token with `ursactl token {}`",
+            family.kind()
+        ))),
+        false => Ok(()),
+    }
+}
+
 /// `POST /tokens/renew`: exchanges a valid zone or proxy token for a new one with the same claims and lifetime. No other token is needed.
+/// The id stays too, so one revocation ends all renewals, also at a control plane that has never seen them.
 async fn renew(call: Call, body: Input<RenewalRequest>) -> RawAnswer {
     match holder(&call, body).await? {
         (Holder::Zone(Validated { claims, jti, .. }), life) => {
-            let subject = format!("{}, in the place of {jti}", claims.zone);
+            require_no_leak(&call, &Family::zone(), "")?;
+            let subject = Subject {
+                name: format!("{}, renewed", claims.zone),
+                id: Some(jti),
+            };
             issue(&call, Family::zone(), String::new(), claims, life, subject).await
         }
         (Holder::Proxy(Validated { claims, jti, .. }), life) => {
-            let subject = format!("{}/{}, in the place of {jti}", claims.mesh, claims.name);
+            require_no_leak(&call, &Family::dataplane(&claims.mesh), &claims.mesh)?;
+            let subject = Subject {
+                name: format!("{}/{}, renewed", claims.mesh, claims.name),
+                id: Some(jti),
+            };
             issue(&call, Family::dataplane(&claims.mesh), claims.mesh.clone(), claims, life, subject).await
         }
     }
@@ -276,6 +287,20 @@ pub(super) fn life(text: &str, default: Option<Duration>, found: &mut Violations
     }
 }
 
+/// The holder of a new token.
+pub(super) struct Subject {
+    /// The holder's name in the audit log.
+    pub(super) name: String,
+    /// The id of the token or invitation from which the new token descends. Without it, the token gets a new id.
+    pub(super) id: Option<String>,
+}
+
+impl From<String> for Subject {
+    fn from(name: String) -> Self {
+        Self { name, id: None }
+    }
+}
+
 /// Why signing failed.
 enum Failure {
     Key(NoKey),
@@ -288,7 +313,7 @@ async fn issue<C: Claims + Send + 'static>(
     mesh: String,
     claims: C,
     life: Duration,
-    subject: String,
+    subject: Subject,
 ) -> RawAnswer {
     let token = sign(call, family, mesh, claims, life, subject).await?.token;
     Ok(([(http::header::CONTENT_TYPE, "text/plain")], token).into_response())
@@ -301,14 +326,16 @@ pub(super) async fn sign<C: Claims + Send + 'static>(
     mesh: String,
     claims: C,
     life: Duration,
-    subject: String,
+    subject: Subject,
 ) -> Result<Issued, Error> {
-    let secrets = keys::of_family(&call.catalog, &family, &mesh);
+    let Subject { name: subject, id } = subject;
+    let secrets = signing_keys(call, &family, &mesh).await?;
     let prefix = family.prefix().to_owned();
     // Signing takes a millisecond of CPU time, so it runs on a blocking thread.
     let signed = spawn_blocking(move || {
-        let (key_id, key) = family.signing_key(keys::named(&secrets)).map_err(Failure::Key)?;
-        token::issue(&key, &key_id, &claims, life, OffsetDateTime::now_utc()).map_err(Failure::Issue)
+        let named = secrets.iter().map(|(name, content)| (name.as_str(), content));
+        let (key_id, key) = family.signing_key(named).map_err(Failure::Key)?;
+        token::issue_with_id(&key, &key_id, &claims, life, OffsetDateTime::now_utc(), id).map_err(Failure::Issue)
     });
     match signed.await {
         Ok(Ok(issued)) => {
@@ -338,6 +365,27 @@ pub(super) async fn sign<C: Claims + Send + 'static>(
             Err(Error::internal(ISSUE))
         }
     }
+}
+
+/// Returns the keys with which this control plane may sign tokens of this `family`.
+async fn signing_keys(call: &Call, family: &Family, mesh: &str) -> Result<Vec<NamedKey>, Error> {
+    if family.kind() != token::Kind::Dataplane {
+        let secrets = keys::of_family(&call.catalog, family, mesh);
+        return Ok(secrets
+            .iter()
+            .map(|secret| (secret.name().to_owned(), keys::content(secret)))
+            .collect());
+    }
+    let api = call.api();
+    let signer = Box::pin(proxy_signing::signer(&*api.backend, &api.site, &call.catalog.durable, mesh)).await;
+    signer.map(Vec::from_iter).map_err(|why| match why {
+        bootstrap::Error::Read(why) => Error::unavailable(&why),
+        bootstrap::Error::Write(why) => crate::writing::propose_error(&why, ursa_state::RequestId(uuid::Uuid::new_v4().as_u128())),
+        why => {
+            error!(mesh, error = %Chain(&why), "cannot create a key for proxy tokens");
+            Error::internal(ISSUE)
+        }
+    })
 }
 
 /// Builds the error for a missing or invalid signing key. It tells the operator how to fix the stored secrets.

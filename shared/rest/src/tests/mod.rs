@@ -52,6 +52,7 @@ mod warnings;
 mod watch;
 mod writes;
 mod written;
+mod zone_keys;
 
 /// A control plane in memory.
 struct Server {

@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
 use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources, InBackup, Restored};
+use ursa_backend::validation::token_family;
 use ursa_model::{
     Kind, ResourceKey, Timestamp,
     drain::{DRAINED, Shift},
@@ -253,6 +254,21 @@ fn deletion(item: &HeldResource, catalog: &Catalog) -> Result<Op, &'static str> 
     }
 }
 
+/// Whether a zone holds the deletion of a Secret that may only have been limited to other zones. The zone cannot tell these apart.
+fn may_be_withdrawn(item: &HeldResource) -> bool {
+    item.in_backup == Some(InBackup::DeletedSince)
+        && item.kind == Kind::Secret.name()
+        && token_family(Kind::Secret, &item.mesh, &item.name).is_none()
+}
+
+/// Whether every zone is known to hold the same change.
+fn is_held_by_all(item: &HeldResource, all: &Survey<HeldResources>) -> bool {
+    let is_same = |other: &HeldResource| {
+        (&other.kind, &other.mesh, &other.name, &other.in_backup) == (&item.kind, &item.mesh, &item.name, &item.in_backup)
+    };
+    all.missing.is_empty() && all.zones.iter().all(|zone| zone.items.iter().any(is_same))
+}
+
 /// Whether a drain of the zone is stored, and does not come from a backup.
 fn has_newer_drain(catalog: &Catalog, zone: &str) -> bool {
     let stored = ursa_model::drain::key(zone).and_then(|key| catalog.get(&key));
@@ -273,8 +289,15 @@ async fn restore(call: Call) -> Answer<Restored> {
     };
     let (mut result, mut documents, mut ops) = (Restored::default(), Vec::new(), Vec::new());
     let view = &call.catalog.durable;
+    let of_all = match held.items.iter().any(may_be_withdrawn) {
+        true => Some(ask(&call, Vec::new(), HeldAction::List).await),
+        false => None,
+    };
     for item in &held.items {
         let planned = match &item.drain {
+            _ if may_be_withdrawn(item) && !of_all.as_ref().is_some_and(|all| is_held_by_all(item, all)) => {
+                Err("another zone may still have it. Restore it from there, or delete it with `ursactl delete`")
+            }
             _ if item.in_backup == Some(InBackup::DeletedSince) => deletion(item, &call.catalog).map(|op| ops.push(op)),
             Some(HeldDrain { zone, .. }) if has_newer_drain(&call.catalog, zone) => Err("the global control plane has another drain of it"),
             Some(HeldDrain { zone, .. }) if !view.list(Kind::Zone).any(|one| one.name() == zone) => Err("that zone has not connected"),

@@ -1,14 +1,21 @@
 //! How the global's resources are sent to zones. Source: Kuma, `pkg/kds/context/context.go` (`DefaultContext`, `GlobalProvidedFilter`). Unlike Kuma,
 //! Ursa sends a zone's MeshTrust to every other zone.
+//!
+//! Invariant: the secrets that a zone gets depend on their labels and on the zone's name, never on the version or features that it announces.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
+use ursa_backend::{keys, proxy_key};
 use ursa_model::{
     Kind, Labels, Origin, Resource, ResourceKey, capabilities, drain, hash,
-    kind::{config, secret::Secret, zone::Zone},
+    kind::{
+        config,
+        secret::{self, Secret},
+        zone::Zone,
+    },
     labels::{ORIGIN, POLICY_ROLE},
     request_rules::Fallback,
     role,
@@ -30,7 +37,7 @@ use crate::{
 const PUBLIC_KEY_PREFIX: &str = "zone-token-signing-public-key";
 /// GlobalSecrets that are never sent.
 const PRIVATE_SECRETS: [&str; 4] = ["envoy-admin-ca", "admin-user-token", "inter-cp-ca", "user-token-revocations"];
-const PRIVATE_SECRET_PREFIX: &str = "user-token-signing-key";
+const PRIVATE_SECRET_PREFIXES: [&str; 2] = ["user-token-signing-key", keys::RECOVERY_KIT_PREFIX];
 /// The protobuf encoding of `meshServices {mode: Exclusive}` in the Mesh of Kuma 2. `meshServices` is field 9, `mode` is field 1 of the
 /// nested message, and `Exclusive` is the enum value 3.
 const MESH_SERVICES_EXCLUSIVE: [u8; 4] = [9 << 3 | 2, 2, 1 << 3, 3];
@@ -50,6 +57,14 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     {
         public_key = public_half(resource)?;
         name = format!("{PUBLIC_KEY_PREFIX}{rest}");
+    }
+    // The public half keeps the name, so that zones of earlier releases verify the global's tokens with it.
+    if proxy_key::is_named(&resource.key) && secret::is_withheld(&labels) {
+        public_key = public_half(resource)?;
+    }
+    // Kuma may store labels in Kubernetes, which allows no commas in them.
+    if !matches!(line, ReleaseLine::Ursa(_)) {
+        labels.remove(secret::ZONES);
     }
     if kind.descriptor().hashed && hash_suffix {
         name = hashed_name(resource.mesh(), &name, &mut labels);
@@ -99,7 +114,11 @@ fn required_features(context: &Context<'_>, resource: &Resource, provenance: Pro
             return Ok(Some(Features::ZONE_DRAINS));
         }
         Kind::Config if name != config::CLUSTER_ID => return Ok(None),
-        Kind::GlobalSecret if PRIVATE_SECRETS.contains(&name) || name.starts_with(PRIVATE_SECRET_PREFIX) => return Ok(None),
+        Kind::GlobalSecret if PRIVATE_SECRETS.contains(&name) || PRIVATE_SECRET_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
+            return Ok(None);
+        }
+        // The export of a zone has that zone's own signing keys. A copy would give them away, and replace those of other zones.
+        Kind::Secret | Kind::GlobalSecret if name.starts_with(keys::KEPT_PREFIX) && name.contains("-token-signing-key") => return Ok(None),
         _ => {}
     }
     match provenance {
@@ -138,7 +157,7 @@ pub(crate) fn is_enabled(catalog: &Catalog, zone: &str) -> bool {
         .is_none_or(|z| z.is_enabled())
 }
 
-/// Returns the public key of a signing key, to send in place of the secret. A private key never leaves the global, so a secret from which
+/// Returns the public key of a signing key, to send in place of the secret. A secret from which
 /// no public key can be derived is not sent.
 fn public_half(resource: &Resource) -> Result<Value, Problem> {
     let key = || {

@@ -5,7 +5,7 @@
 //!
 //! Source: Kuma, `pkg/kds/context/context.go`. What a receiver does with the resource is in [`crate::receiver`].
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -73,6 +73,8 @@ pub struct Entry {
     pub bytes: Bytes,
     /// The zone that created the resource. The resource is not sent back there.
     pub from: Option<Arc<str>>,
+    /// The only zones that get the resource, if it is a secret with the label `ursa.io/zones`.
+    pub only: Option<Box<[Arc<str>]>>,
     /// Features that a peer must have to get the resource.
     pub needs: Features,
     /// Hash of what a receiver stores for the resource. Zero for kinds without a digest.
@@ -89,7 +91,10 @@ pub struct Recipient {
 
 impl Recipient {
     pub fn sees(&self, entry: &Entry) -> bool {
-        self.features.contains(entry.needs) && (entry.from.is_none() || entry.from != self.zone)
+        let is_named = |only: &[Arc<str>]| self.zone.as_ref().is_some_and(|zone| only.contains(zone));
+        self.features.contains(entry.needs)
+            && entry.only.as_deref().is_none_or(is_named)
+            && (entry.from.is_none() || entry.from != self.zone)
     }
 }
 
@@ -155,6 +160,20 @@ pub fn for_zones(catalog: &Catalog, changes: &[Planned]) -> Vec<Planned> {
         })
     };
     changes.iter().filter_map(one).collect()
+}
+
+/// Turns each planned secret that `zone` must not get into a deletion. `changes` come from [`for_zones`].
+pub fn withhold_from(zone: &str, changes: &mut [Planned]) {
+    for change in changes {
+        if only_zones(&change.key, &change.labels).is_some_and(|zones| !zones.contains(zone)) {
+            (change.labels, change.spec) = (Labels::new(), None);
+        }
+    }
+}
+
+/// Returns the only zones that get a resource, or `None` if it is not limited.
+fn only_zones<'a>(key: &ResourceKey, labels: &'a Labels) -> Option<BTreeSet<&'a str>> {
+    kinds::secret::zones(labels).filter(|_| matches!(key.kind(), Kind::Secret | Kind::GlobalSecret))
 }
 
 /// Whether the resource is synced, by its label `kuma.io/kds-sync` or else by its kind's default. Some kinds are sent only with the label.
@@ -249,6 +268,7 @@ impl Draft<'_> {
             version: restored::version(version, self.backup).into(),
             bytes,
             from: self.from,
+            only: only_zones(key, &self.source.labels).map(|zones| zones.into_iter().map(Arc::from).collect()),
             needs: match kinds::mesh_gateway::is_gateway_route(key.kind(), self.spec) {
                 true => self.needs.with(Features::GATEWAY_ROUTES),
                 false => self.needs,

@@ -455,3 +455,75 @@ fn only_zones_that_follow_drains_get_them() {
     };
     assert!(distribution.of_kind(Kind::Config).all(|(_, entry)| !older.sees(entry)));
 }
+
+/// Every class that a zone can choose by what it announces.
+fn classes() -> impl Iterator<Item = Class> {
+    let releases = ursa_model::capabilities::Release::all().map(ReleaseLine::Ursa);
+    let lines = releases.chain([ReleaseLine::V2, ReleaseLine::V3]);
+    lines.flat_map(|line| [true, false].map(|hash_suffix| Class::ToZones { hash_suffix, line }))
+}
+
+#[test]
+fn only_the_label_of_a_proxy_key_gives_its_private_half_to_a_zone() {
+    let (memory, signing) = (global(), SigningKey::generate().unwrap());
+    let (name, spec) = (
+        "dataplane-token-signing-key-default-1",
+        json!(Secret::of(signing.private_pem().as_bytes())),
+    );
+    memory.put(Site::Global, Kind::Secret, "default", &format!("made-in-zone-{name}"), spec.clone());
+    for (value, expected) in [
+        (Some("global-only"), signing.public_pem()),
+        (Some("shared"), signing.public_pem()),
+        (Some("shared-with-all-zones"), signing.private_pem()),
+        (None, signing.private_pem()),
+    ] {
+        let labels = labels_of(value.map(|value| (kinds::secret::PRIVATE_KEY, value)).as_slice());
+        memory.put_with(key(Kind::Secret, "default", name), labels, spec.clone());
+        for class in classes() {
+            let all = Distributor::new(class.clone()).update(memory.catalog());
+            let read = |entry: &Entry| wire::decode(Kind::Secret, wire::RESOURCE_TYPE_URL, &entry.bytes).unwrap().spec;
+            let sent: Vec<Value> = all.of_kind(Kind::Secret).map(|(_, entry)| read(entry)).collect();
+            assert_eq!(sent, [json!(Secret::of(expected.as_bytes()))], "{value:?}, {class:?}");
+        }
+    }
+}
+
+#[test]
+fn a_limited_secret_is_in_the_streams_digests_and_plans_of_its_zones_only() {
+    let (memory, secret, spec) = (global(), key(Kind::Secret, "default", "a"), json!({"data": "YQ=="}));
+    for class in classes() {
+        let mut distributor = Distributor::new(class);
+        for (list, receivers) in [
+            ("east,east", "east"),
+            ("hub, west", "west"),
+            ("", ""),
+            ("*", "east west"),
+            ("east-2", ""),
+        ] {
+            let labels = labels_of(&[(kinds::secret::ZONES, list)]);
+            memory.put_with(secret.clone(), labels.clone(), spec.clone());
+            let all = distributor.update(memory.catalog());
+            let (_, entry) = all.of_kind(Kind::Secret).next().unwrap();
+            let planned = [Planned {
+                key: secret.clone(),
+                labels,
+                spec: Some(spec.clone()),
+            }];
+            for zone in ["east", "west"] {
+                let (recipient, gets) = (
+                    Recipient {
+                        zone: Some(zone.into()),
+                        features: ours(),
+                    },
+                    receivers.contains(zone),
+                );
+                assert_eq!(recipient.sees(entry), gets, "{list:?}, {zone}");
+                let sum = all.sum(Kind::Secret, &recipient).unwrap();
+                assert_eq!(digest::Stored::Taken(sum), if gets { entry.hash } else { digest::Stored::Taken(0) });
+                let mut changes = for_zones(&memory.catalog(), &planned);
+                withhold_from(zone, &mut changes);
+                assert_eq!(changes[0].spec.is_some(), gets);
+            }
+        }
+    }
+}

@@ -104,6 +104,7 @@ impl Insights {
             z.insight.ursa_zone_drains = peer.features.contains(Features::ZONE_DRAINS);
             z.insight.ursa_hidden_zones = peer.features.contains(Features::HIDDEN_ZONES);
             z.insight.ursa_closed_guards = peer.features.contains(Features::CLOSED_GUARDS);
+            z.insight.ursa_own_token_keys = peer.features.contains(Features::OWN_TOKEN_KEYS);
             (z.subscription, z.open) = (Some(id.clone()), true);
             for old in z.insight.subscriptions.iter_mut().filter(|s| s.disconnect_time.is_none()) {
                 old.disconnect_time = Some(now.clone());

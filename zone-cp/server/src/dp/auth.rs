@@ -5,16 +5,11 @@ use std::sync::Arc;
 
 use time::OffsetDateTime;
 use tokio::sync::watch;
-use ursa_backend::fleet;
-use ursa_model::{
-    Kind, Resource, ResourceKey,
-    kind::{dataplane::Dataplane, secret::Secret},
-    labels,
-};
+use ursa_backend::{fleet, keys};
+use ursa_model::{Kind, Resource, kind::dataplane::Dataplane, labels};
 use ursa_pki::token::{self, DataplaneClaims, Family, Verifier, Verifiers, Version};
 use ursa_policy::Parsed;
-use ursa_state::View;
-use ursa_sync::scope::KEPT_PREFIX;
+use ursa_state::{Catalog, Role, View};
 use ursa_zone_world::{identity, proxy::ProxyId, world::MeshWorld};
 
 use super::token_uses::TokenUses;
@@ -44,6 +39,10 @@ pub enum Denied {
         "the token is not bound to a workload, but MeshIdentity {identity} derives the proxy's SPIFFE ID from label kuma.io/workload; generate the token with --workload {workload}"
     )]
     Unbound { identity: String, workload: String },
+    #[error("the token does not name {}, by which MeshIdentity {identity} decides the proxy's SPIFFE ID", .tags.join(" and "))]
+    UnboundLabels { identity: String, tags: Vec<String> },
+    #[error("the stored Dataplane is that of an ingress or egress, and the token lacks the tag {0}=enabled")]
+    NoZoneProxy(&'static str),
     #[error("a Dataplane of this name exists, and the token is not valid for it: {0}")]
     Taken(#[source] Box<Denied>),
     #[error("the Dataplane has no label kuma.io/workload, which the SPIFFE ID of MeshIdentity {identity} is made of")]
@@ -124,62 +123,39 @@ impl Tokens {
             .map(|t| t.strip_prefix("Bearer ").unwrap_or(t).trim())
             .filter(|t| !t.is_empty())
             .ok_or(Denied::NoToken)?;
-        let [current, before] = self.verifiers(&proxy.mesh);
-        if current.known().keys.is_empty() && before.known().keys.is_empty() {
+        let verifier = self.verifier(&proxy.mesh);
+        if verifier.known().keys.is_empty() {
             return Err(Denied::NoKey(proxy.mesh.to_string()));
         }
-        let is_of_another_key = |error: &token::Error| matches!(error, token::Error::BadSignature | token::Error::UnknownKey(_));
-        let valid = current.validate(token, now).or_else(|error| {
-            if !is_of_another_key(&error) {
-                return Err(error);
-            }
-            let valid = before.validate(token, now);
-            valid.map_err(|of_before| if is_of_another_key(&of_before) { error } else { of_before })
-        })?;
+        let valid = verifier.validate(token, now)?;
         match valid.claims.machine {
             Some(machine) if !fleet::holds_place(&self.views.borrow(), &machine) => Err(Denied::NoPlace(machine)),
             _ => Ok(valid.claims),
         }
     }
 
-    /// Returns two verifiers: one for the mesh's current keys, and one for the keys that this zone used before it joined a global control
-    /// plane. Tokens signed with the old keys stay valid. The verifiers are separate because both key sets use the same serial numbers.
-    ///
-    /// Revocations are read from a Secret of the mesh and from a GlobalSecret of the same name.
-    /// Each revocation list applies to all keys.
-    fn verifiers(&self, mesh: &str) -> [Arc<Verifier<DataplaneClaims>>; 2] {
-        let (view, family) = (self.views.borrow().clone(), Family::dataplane(mesh));
-        let prefixes = ["", KEPT_PREFIX];
-        let of_all = |prefix| view.get(&ResourceKey::new(Kind::GlobalSecret, "", &format!("{prefix}{}", family.revocations())).ok()?);
-        let secrets: Vec<&Arc<Resource>> = view
-            .list_in(Kind::Secret, mesh)
-            .filter(|secret| {
-                family
-                    .purpose(secret.name().strip_prefix(KEPT_PREFIX).unwrap_or(secret.name()))
-                    .is_some()
-            })
-            .chain(prefixes.into_iter().filter_map(of_all))
-            .collect();
-        let read = |prefix: &str| {
-            let content = |secret: &Resource| secret.spec::<Secret>().ok().and_then(|s| s.bytes()).unwrap_or_default();
-            family.read(secrets.iter().filter_map(|s| Some((s.name().strip_prefix(prefix)?, content(s)))))
+    /// Returns the verifier for a mesh, with the keys of the global control plane and those of this zone.
+    fn verifier(&self, mesh: &str) -> Arc<Verifier<DataplaneClaims>> {
+        let view = self.views.borrow().clone();
+        let secrets = view.list_in(Kind::Secret, mesh).chain(view.list(Kind::GlobalSecret));
+        let of_tokens = secrets.filter(|secret| secret.name().contains("dataplane-token-"));
+        let family = Family::dataplane(mesh);
+        let of_mesh = of_tokens.filter(|secret| secret.kind() == Kind::Secret || secret.name().ends_with(family.revocations()));
+        let version = Version {
+            history: view.history_id().0,
+            revisions: of_mesh.map(|secret| secret.mod_revision).collect(),
         };
-        prefixes.map(|prefix| {
-            let version = Version {
-                history: view.history_id().0,
-                revisions: secrets.iter().map(|secret| secret.mod_revision).collect(),
+        self.verifiers.of(mesh, version, || {
+            let catalog = Catalog {
+                role: Role::Zone,
+                durable: view.clone(),
+                observed: Default::default(),
             };
-            self.verifiers.of(&format!("{prefix}/{mesh}"), version, || {
-                let mut known = read(prefix);
-                for other in prefixes.into_iter().filter(|other| *other != prefix) {
-                    known.revoked.extend(&read(other).revoked);
-                }
-                for (secret, error) in &known.unreadable {
-                    let secret = format!("{prefix}{secret}");
-                    tracing::warn!(mesh, secret, %error, "dataplane tokens signed with this key are refused: it cannot be read");
-                }
-                known
-            })
+            let known = keys::known(&catalog, &family, mesh);
+            for (secret, error) in &known.unreadable {
+                tracing::warn!(mesh, secret, %error, "dataplane tokens signed with this key are refused: it cannot be read");
+            }
+            known
         })
     }
 }
@@ -265,7 +241,8 @@ fn check_workload(claims: &DataplaneClaims, mesh: Option<&MeshWorld>, dataplane:
 mod tests {
     use std::time::Duration;
 
-    use ursa_model::{Labels, Timestamp};
+    use ursa_backend::keys::KEPT_PREFIX;
+    use ursa_model::{Labels, ResourceKey, Timestamp, kind::secret::Secret};
     use ursa_pki::token::SigningKey;
     use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State};
 

@@ -1,14 +1,14 @@
 //! The resources in a zone's recovery kit: what only this zone has, and what nothing would generate again.
 //!
-//! The kit has no Secret but the lists of revoked tokens, so the key of a mesh's CA never leaves the zone. It has copies of the Meshes,
-//! because they own the other resources.
+//! The kit has no Secret but the lists of revoked tokens and the public halves of the zone's keys of proxy tokens. So neither these keys
+//! nor the key of a mesh's CA leave the zone. It has copies of the Meshes, because they own the other resources.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use ursa_backend::keys;
-use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp};
+use ursa_backend::{keys, proxy_key::ProxyKey};
+use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp, labels::KDS_SYNC};
 use ursa_pki::Bundle;
 use ursa_state::{Expect, Op, Put, Revision, View};
 use ursa_sync::MAX_KIT_BYTES;
@@ -23,9 +23,43 @@ const CA_SECRETS: [&str; 5] = [CERTIFICATE, "-root-ca-next", "-root-ca-old", "-p
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Kit {
-    /// Whether the kit has all own resources. Otherwise they were too many, and it has only the Meshes and the MeshTrusts.
+    /// Whether the kit has all own resources. Otherwise they were too many.
     is_complete: bool,
+    /// Whether the kit had no room for revoked tokens, or for policies of which the global control plane has no copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lacks_protections: bool,
     resources: Vec<Item>,
+    /// The global control plane's copies of the zone's resources. It adds them to a kit that is not complete.
+    #[serde(default, skip_serializing)]
+    copies: Option<Vec<Item>>,
+}
+
+/// How much of the zone's own resources a kit has, from most to least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Extent {
+    All,
+    /// All resources of which the global control plane has no copy.
+    Unique,
+    /// Only the unique resources without which the zone would allow more.
+    Protections,
+    /// Only the Meshes and the MeshTrusts.
+    Roots,
+}
+
+impl Extent {
+    /// Returns the last extent that still has this resource.
+    fn of(resource: &Resource) -> Self {
+        let kind = resource.kind();
+        let protects = kind.descriptor().policy.is_some() || kind == Kind::MeshIdentity;
+        let is_synced = kind.descriptor().flags.provided_by_zone() && resource.label(KDS_SYNC) != Some("disabled");
+        match kind {
+            Kind::Mesh | Kind::MeshTrust => Self::Roots,
+            Kind::Secret | Kind::GlobalSecret => Self::Protections,
+            _ if is_synced && (protects || matches!(kind, Kind::MeshService | Kind::MeshExternalService)) => Self::All,
+            _ if protects => Self::Protections,
+            _ => Self::Unique,
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,8 +75,18 @@ fn belongs(resource: &Resource) -> bool {
     match resource.kind() {
         Kind::Mesh => true,
         Kind::Config | Kind::Zone => false,
-        Kind::Secret | Kind::GlobalSecret => is_own(resource) && keys::is_revocation_list(&resource.key),
+        Kind::Secret | Kind::GlobalSecret => {
+            is_own(resource) && (keys::is_revocation_list(&resource.key) || ProxyKey::of(resource).is_some())
+        }
         _ => is_own(resource) && !is_transient(resource),
+    }
+}
+
+/// Returns a resource as the kit has it: of a key of proxy tokens only the public half, and nothing if that key is unreadable.
+fn saved_form(resource: &Arc<Resource>) -> Option<Arc<Resource>> {
+    match ProxyKey::of(resource) {
+        Some(key) => key.public_half().map(Arc::new),
+        None => Some(resource.clone()),
     }
 }
 
@@ -53,6 +97,22 @@ pub(super) fn changed_since(view: &View, revision: Revision) -> bool {
     changes
         .flat_map(|change| change.before.iter().chain(&change.after))
         .any(|resource| belongs(resource))
+}
+
+/// Splits operations into changesets that the store accepts, in their order. The last one is the fullest.
+pub(super) fn batches(mut ops: Vec<Op>) -> Vec<Vec<Op>> {
+    let mut batches = Vec::new();
+    while !ops.is_empty() {
+        let mut bytes = 0;
+        let first = ops.iter().rposition(|op| {
+            if let Op::Put(put) = op {
+                bytes += serde_json::to_vec(&(&put.labels, &put.spec)).map_or(0, |text| text.len());
+            }
+            bytes > MAX_KIT_BYTES
+        });
+        batches.insert(0, ops.split_off(first.unwrap_or(0)));
+    }
+    batches
 }
 
 /// Returns each certificate in these texts, in one spelling.
@@ -73,28 +133,39 @@ fn certificates_in(secret: &Resource) -> BTreeSet<String> {
 }
 
 impl Kit {
-    /// Returns the encoded kit of a store, and whether it is complete.
+    /// Returns the encoded kit of a store, and whether it can bring back all own resources.
     pub(super) fn encode(view: &View) -> (Vec<u8>, bool) {
-        let item = |resource: &Arc<Resource>| Item {
+        let item = |resource: Arc<Resource>| Item {
             key: resource.key.clone(),
             labels: resource.labels.clone(),
             spec: resource.spec.to_value(),
             status: resource.status.clone(),
             owner: resource.owner.clone(),
         };
-        let encode = |is_complete: bool| {
-            let is_wanted = |resource: &Resource| is_complete || matches!(resource.kind(), Kind::Mesh | Kind::MeshTrust);
+        let encode = |extent: Extent| {
+            let is_wanted = |resource: &Resource| Extent::of(resource) >= extent;
             let resources = view
                 .iter()
                 .filter(|resource| is_wanted(resource) && belongs(resource))
+                .filter_map(saved_form)
                 .map(item)
                 .collect();
-            serde_json::to_vec(&Self { is_complete, resources }).unwrap_or_default()
+            let kit = Self {
+                is_complete: extent == Extent::All,
+                lacks_protections: extent == Extent::Roots,
+                resources,
+                copies: None,
+            };
+            (serde_json::to_vec(&kit).unwrap_or_default(), extent <= Extent::Unique)
         };
-        match encode(true) {
-            all if all.len() <= MAX_KIT_BYTES => (all, true),
-            _ => (encode(false), false),
-        }
+        let mut kits = [Extent::All, Extent::Unique, Extent::Protections].into_iter().map(encode);
+        kits.find(|(bytes, _)| bytes.len() <= MAX_KIT_BYTES)
+            .unwrap_or_else(|| encode(Extent::Roots))
+    }
+
+    /// Whether a zone that has nothing but this kit may allow what it has denied before.
+    pub(super) fn loses_protections(&self) -> bool {
+        self.lacks_protections || !(self.is_complete || self.is_empty() || self.copies.is_some())
     }
 
     pub(super) fn decode(bytes: &[u8]) -> serde_json::Result<Self> {
@@ -112,15 +183,31 @@ impl Kit {
     /// Returns the operations that give the store the kit's state, and the roots whose keys the store lacks. `changed` is the time of the
     /// kit's last change. A stored resource that is newer stays.
     pub(super) fn merge(mut self, view: &View, changed: Timestamp) -> (Vec<Op>, Vec<String>) {
+        let was_left_out = |copy: &Item| {
+            let resource = Resource::unstored(copy.key.clone(), copy.labels.clone(), Value::Null);
+            belongs(&resource) && Extent::of(&resource) == Extent::All
+        };
+        self.resources.extend(self.copies.take().into_iter().flatten().filter(was_left_out));
         let is_older = |stored: &Resource| stored.kind() != Kind::Mesh && stored.modified < changed && belongs(stored);
         let in_kit: BTreeSet<&ResourceKey> = self.resources.iter().map(|item| &item.key).collect();
         let deleted = view
             .iter()
-            .filter(|stored| self.is_complete && is_older(stored) && !in_kit.contains(&stored.key));
+            .filter(|stored| self.is_complete && is_older(stored) && saved_form(stored).is_some_and(|saved| !in_kit.contains(&saved.key)));
         let mut deleted: BTreeSet<ResourceKey> = deleted.map(|stored| stored.key.clone()).collect();
+        let own_keys = view
+            .list(Kind::Secret)
+            .filter_map(|secret| ProxyKey::of(secret).filter(|key| !key.is_global())?.public_half());
+        let own_keys: BTreeSet<ResourceKey> = own_keys.map(|half| half.key).collect();
+        self.resources.retain(|item| !own_keys.contains(&item.key));
         self.resources
             .retain(|item| view.get(&item.key).is_none_or(|stored| is_older(stored)));
-        self.resources.sort_by_key(|item| item.key.kind() != Kind::Mesh);
+        // Identities and their roots come last, so that they are stored together.
+        self.resources.sort_by_key(|item| {
+            (
+                item.key.kind() != Kind::Mesh,
+                matches!(item.key.kind(), Kind::MeshIdentity | Kind::MeshTrust),
+            )
+        });
 
         let trusts = || self.resources.iter().filter(|item| item.key.kind() == Kind::MeshTrust);
         let mut lost: BTreeSet<String> = trusts().flat_map(|trust| roots_of(&trust.spec)).collect();
