@@ -4,7 +4,7 @@ use hyper::Method;
 use serde_json::json;
 use ursa_api::history::{ChangeWithValues, Entry, RolledBack};
 use ursa_ctl_client::client::typed;
-use ursa_ctl_client::error::{Error, Result};
+use ursa_ctl_client::error::{Error, Exit, Result};
 
 use super::apply::{selection, warnings};
 use crate::access::InMesh;
@@ -69,7 +69,13 @@ impl History {
         }
         let selected = selection(&mut client, &self.words, &mesh, self.place.mesh.is_some())?;
         let path = format!("/_history?{}{selected}", query.join("&"));
-        let mut changes: Vec<Entry> = typed(&client.list(&path.replace("?&", "?"), self.limit as usize)?.into())?;
+        let mut list = |more: &str| client.list(&format!("{path}{more}").replace("?&", "?"), self.limit as usize);
+        let found = match list("&skipEmpty=true") {
+            // Releases up to 0.5 refuse this parameter.
+            Err(why) if matches!(why.exit(), Exit::Failed | Exit::Usage) => list(""),
+            found => found,
+        };
+        let mut changes: Vec<Entry> = typed(&found?.into())?;
         changes.reverse();
         if changes.is_empty() {
             note("The history has no matching changes.");

@@ -294,6 +294,6 @@ async fn new_key(site: &Site, family: &Family) -> Result<(Op, SigningKey), Error
     Ok((op, key))
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
     spawn_blocking(work).await.map_err(|error| Error::Make(Box::new(error)))?
 }

@@ -54,7 +54,7 @@ export function History({ only }) {
   const [pages, more] = useState([]);
   const [text, search] = useState('');
   const [hasGenerated, showGenerated] = useState(Boolean(only));
-  const { answer, error } = useAnswer(`/_history?${new URLSearchParams({ size: SIZE, ...only })}`);
+  const { answer, error } = useAnswer(`/_history?${new URLSearchParams({ size: SIZE, skipEmpty: true, ...only })}`);
   const all = [answer, ...pages].filter(Boolean);
   // Remove duplicates: new revisions may have pushed entries from the first page onto the next.
   const known = [...new Map(all.flatMap(({ items }) => items).map((entry) => [entry.revision, entry])).values()].filter(({ changes }) => changes.length);

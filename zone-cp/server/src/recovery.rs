@@ -98,7 +98,9 @@ pub(crate) fn start(
     }
     let record = Record::of(&view).filter(|record| record.history == view.history_id().to_string());
     let is_restored = record.is_none() && view.origin().is_some();
-    let is_new = record.is_none() && view.list(Kind::Mesh).next().is_none();
+    let is_new = record
+        .as_ref()
+        .map_or_else(|| view.list(Kind::Mesh).next().is_none(), |record| record.is_partial);
     if is_restored || record.is_some_and(|record| !record.has_settled) {
         hold.set(Phase::Silent);
     }
@@ -148,7 +150,7 @@ impl Recovering {
             )
         });
         let cut = self.is_kit_too_large.load(Ordering::Relaxed).then(|| {
-            let message = "The zone's own resources do not fit into its recovery kit, so only a backup can bring them back";
+            let message = "Some of the zone's own resources do not fit into its recovery kit, so only a backup can bring them back";
             Finding::new(Verdict::Warning, message, "Schedule backups with `ursactl vm backup`")
         });
         held.into_iter().chain(cut).collect()
@@ -274,13 +276,33 @@ impl Recovery for Recovering {
                 format!("the recovery kit cannot be read ({why}): use a newer version, or set global.recovery_kit: false")
             })?;
             let view = self.plane.store.view();
+            if kit.loses_protections() && view.origin().is_none() {
+                return Err(
+                    "the recovery kit had no room for all policies and revoked tokens: restore a backup of the zone, or set \
+                     global.recovery_kit: false to go on without them"
+                        .to_owned(),
+                );
+            }
             let has_new_ca = self.adopt_ca(&saved.server_ca)?;
             if !kit.is_empty() || view.origin().is_some() {
                 let (mut ops, lost_roots) = kit.merge(&view, Timestamp(saved.changed_ms));
                 info!(resources = ops.len(), "taking the zone's resources from its recovery kit");
+                let site = ursa_backend::Site::Zone {
+                    name: self.zone.clone(),
+                    federated: true,
+                };
+                let catalog = self.plane.source().peek();
+                let replaced = Box::pin(ursa_backend::revocations::replace_ended(&site, &catalog, &mut ops)).await;
+                replaced.map_err(|why| ursa_runtime::error::Chain(&why).to_string())?;
                 ops.extend(Record::begin(lost_roots).put(&self.zone, &view, false));
                 self.hold.set(Phase::Silent);
-                self.store(ops).await?;
+                let batches = kit::batches(ops);
+                if batches.len() > 1 {
+                    self.store(Vec::from_iter(Record::partial().put(&self.zone, &view, false))).await?;
+                }
+                for batch in batches {
+                    self.store(batch).await?;
+                }
             }
             if has_new_ca {
                 info!("starting again with the server CA from the recovery kit");

@@ -73,6 +73,7 @@ impl List {
         list.items.retain(|token| self.kind.is_none_or(|kind| token.kind == kind.into()));
         list.items
             .retain(|token| self.all || token.state == TokenState::Valid || token.used_by.count > 0);
+        list.public_keys.clear();
         if let Form::Json = self.output {
             return print_data(&as_json(&json!(list))?);
         }

@@ -26,6 +26,8 @@ pub struct Settings {
     /// Whether the data is encrypted with a key that is not in the data folder.
     pub has_own_key: bool,
     pub last_backup: Option<Timestamp>,
+    /// When a token was last revoked, or a signing key removed.
+    pub last_revocation: Option<Timestamp>,
 }
 
 fn point(holds: bool, good: &str, bad: &str, advice: &str) -> Finding {
@@ -80,6 +82,10 @@ pub fn of_plane(state: &PlaneState, now: Timestamp) -> Vec<Finding> {
             "Schedule backups with `ursactl vm backup`, or the chart's value `backup.schedule`",
         ),
     ]);
+    found.extend((last_backup.is_some() && last_backup < state.settings.last_revocation).then(|| {
+        let message = "The last backup is older than a revocation or a key rotation, so it accepts tokens that have ended";
+        Finding::new(Verdict::Warning, message, "Make a new backup")
+    }));
     found
 }
 

@@ -1,4 +1,4 @@
-//! Warns before a token expires.
+//! Warns before a token expires, and while a leaked key is accepted.
 
 use std::collections::BTreeMap;
 
@@ -79,6 +79,19 @@ pub fn findings(tokens: &[TokenInfo], now: i64) -> Vec<Finding> {
         expiry(&what, token.expires_at.saturating_sub(now), notice(token), &advice)
     };
     tokens.iter().map(finding).filter(|finding| finding.verdict > Verdict::Ok).collect()
+}
+
+/// Returns the finding for a key that has leaked and is still accepted. Only the keys of proxies have a mesh.
+pub fn leaked_key(kind: Kind, mesh: &str) -> Finding {
+    let (place, flag) = match mesh {
+        "" => Default::default(),
+        mesh => (format!(" in mesh {mesh}"), format!(" --mesh {mesh}")),
+    };
+    Finding::new(
+        Verdict::Failed,
+        format!("A leaked key of {kind} tokens{place} is still accepted, and no such token is renewed"),
+        format!("Issue new tokens, and run `ursactl token rotate-key {kind}{flag} --finish`"),
+    )
 }
 
 #[cfg(test)]

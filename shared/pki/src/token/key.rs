@@ -171,6 +171,12 @@ impl VerifyingKey {
         text::encode(PUBLIC_PKCS1, &self.pkcs1)
     }
 
+    /// Returns the SHA-256 of the key, in hexadecimal. Unlike a key's number, it is never reused.
+    pub fn fingerprint(&self) -> String {
+        use sha2::{Digest, Sha256};
+        Sha256::digest(&self.pkcs1[..]).iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
     pub(super) fn decoding_key(&self) -> DecodingKey {
         DecodingKey::from_rsa_der(&self.pkcs1)
     }

@@ -2,7 +2,7 @@
 //! always reported, and does not affect the valid ones.
 //!
 //! Source: Kuma, `pkg/core/tokens/{signing_key,revocations}.go`.
-use super::{KeyError, KeySet, Kind, Revocations, SigningKey, VerifyingKey};
+use super::{KeyError, KeyMark, KeySet, Kind, Revocations, SigningKey, VerifyingKey};
 
 /// Prefix of the names of GlobalSecrets that sign zone tokens.
 pub const ZONE_KEY_PREFIX: &str = "zone-token-signing-key";
@@ -67,6 +67,13 @@ pub struct KeysAndRevocations {
     pub revoked: Revocations,
     /// Names of keys that cannot be read, with the reason. Tokens signed with them are refused.
     pub unreadable: Vec<(String, KeyError)>,
+}
+
+impl KeysAndRevocations {
+    /// Whether a key that has leaked is still accepted.
+    pub fn has_leaked_key(&self) -> bool {
+        self.keys.values().any(|key| self.revoked.has_mark(KeyMark::Leaked, key))
+    }
 }
 
 impl Family {

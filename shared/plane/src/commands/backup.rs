@@ -22,6 +22,7 @@ use ursa_runtime::{fs, text};
 use ursa_store::backup::{Backup, Head};
 
 use super::{NodeConfig, admin::Access};
+use crate::owner::Owner;
 
 /// Maximum size of a key file: a few hundred keys.
 const MAX_KEYS: u64 = 64 * 1024;
@@ -166,6 +167,14 @@ impl Inspect {
         let size = self.file.metadata().map(|meta| meta.len()).unwrap_or_default();
         print!("{}", shown(&backup.head));
         let content = backup.check().with_context(|| format!("{}", self.file.display()))?;
+        // Only the resources name the control plane, and those of a newer version may be unreadable.
+        match open(&self.file, &self.identity)?.state() {
+            Ok(state) => println!(
+                "It is a backup of {}.",
+                Owner::Global.other_owner(state.view()).unwrap_or(Owner::Global)
+            ),
+            Err(why) => println!("This version cannot restore it: {why}."),
+        }
         println!("{size} bytes, {content} bytes of content. The backup is complete.");
         Ok(())
     }

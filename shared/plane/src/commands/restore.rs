@@ -12,6 +12,7 @@ use ursa_store::{
 };
 
 use super::{NodeConfig, backup};
+use crate::owner::Owner;
 
 /// Flags of the command `restore`.
 #[derive(clap::Args)]
@@ -69,6 +70,14 @@ pub fn run<C: NodeConfig>(args: &Args) -> BoxFuture<'_, Result<()>> {
         println!(
             "Start it with `{} run`. It has the tokens and keys of the old control plane, whose remaining nodes must not run any more.",
             C::PROGRAM
+        );
+        let until = match node.owner() {
+            Owner::Global => "a zone connects and hands the revocations back",
+            Owner::Zone(_) => "the zone has its recovery kit",
+        };
+        println!(
+            "Tokens that were ended after the backup are valid until {until}. `ursactl token list` lacks the tokens that were issued after \
+             the backup. If a user's token has leaked, run `ursactl token rotate-key user --revoke-old` when all zones are connected."
         );
         let key = node.data_dir.join(ursa_store::seal::KEK_FILE);
         if key.exists() {

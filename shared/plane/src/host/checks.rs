@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ursa_api::tokens::TokenInfo;
+use ursa_backend::revocations;
 use ursa_diagnosis::{
     Finding,
     check::{
@@ -64,6 +65,7 @@ impl Host {
         let (role, ca_pem) = (self.plane.role, self.tls.ca_pem().to_owned());
         let (watched, settings) = (self.tokens.clone(), self.production.clone());
         Arc::new(move || {
+            let catalog = watched.plane.source().peek();
             let mut state = PlaneState {
                 cluster: status.view(),
                 ca_pem: ca_pem.clone(),
@@ -71,6 +73,7 @@ impl Host {
                 tokens_in_use: watched.in_use(),
                 settings: production::Settings {
                     last_backup: backup::last(&watched.plane.store.view()),
+                    last_revocation: revocations::last_change(&catalog.durable, role == Role::Global),
                     ..settings.clone()
                 },
                 ..PlaneState::default()
@@ -78,6 +81,9 @@ impl Host {
             let now = time::OffsetDateTime::now_utc().unix_timestamp();
             let expiring = [&state.tokens_in_use, &watched.of_users()].map(|watched| tokens::findings(watched, now));
             state.more.extend(Check::all("tokens", expiring.concat()));
+            let leaked = revocations::with_leaked_keys(&catalog, role == Role::Global);
+            let leaked = leaked.iter().map(|(kind, mesh)| tokens::leaked_key(*kind, mesh));
+            state.more.extend(Check::all("tokens", leaked.collect()));
             let clocks = state.cluster.iter().flat_map(|cluster| plane::clocks(cluster, ClockError::new));
             state.more.extend(Check::all("clocks", clocks.collect()));
             let pending = pending.clone();

@@ -12,10 +12,11 @@ use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use ursa_api::writes::{Credential, EnrolmentToken};
+use ursa_backend::keys;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp, Violations,
     kind::{
-        access_role::{Access, Action, token_tags},
+        access_role::{Access, Action},
         enrolment::{Enrolment, MAX_MACHINES, Purpose, Used},
         zone_insight::ZoneInsight,
     },
@@ -25,7 +26,7 @@ use ursa_pki::token::{DataplaneClaims, Family, ZoneClaims};
 use ursa_state::{Expect, Op, Put};
 use uuid::Uuid;
 
-use super::tokens::{MACHINE_LIFE, life, refuse, sign};
+use super::tokens::{MACHINE_LIFE, Subject, life, refuse, sign};
 use crate::base::{Answer, Error, ok, reply};
 use crate::routing::{Call, Input, Route};
 use crate::writing::{Write, WriteId, commit_with, rejected};
@@ -108,15 +109,15 @@ impl EnrolmentRequest {
         } else {
             Purpose::Workload
         };
-        let tags = token_tags(&name, []);
-        let action = match purpose {
-            Purpose::Zone => Action::Other(Access::GenerateZoneToken),
-            Purpose::Workload => Action::DataplaneToken {
-                mesh: if mesh.is_empty() { "default" } else { &mesh },
-                tags: &tags,
-            },
+        let claims = DataplaneClaims {
+            mesh: if mesh.is_empty() { "default".to_owned() } else { mesh.clone() },
+            workload: name.clone(),
+            ..DataplaneClaims::default()
         };
-        call.require(&[action], ACCESS)?;
+        match purpose {
+            Purpose::Zone => call.require(&[Action::Other(Access::GenerateZoneToken)], ACCESS)?,
+            Purpose::Workload => call.require_token(&claims, ACCESS)?,
+        }
         let mut found = Violations::default();
         match (kind.as_str(), purpose) {
             ("" | "zone", Purpose::Zone) | ("" | "workload", Purpose::Workload) => {}
@@ -252,6 +253,29 @@ struct RedeemRequest {
     installation: String,
 }
 
+/// Returns the id of all tokens that an enrolment for one machine gives.
+fn token_id(enrolment: &str) -> String {
+    Uuid::try_parse(enrolment).map_or_else(|_| enrolment.to_owned(), |id| id.to_string())
+}
+
+/// Refuses an enrolment whose token is revoked, or that a restore may have brought back. A zone takes its enrolments from its recovery kit.
+fn require_not_revoked(call: &Call, stored: &Resource, enrolment: &Enrolment) -> Result<(), Error> {
+    let mesh = enrolment.mesh.as_deref().unwrap_or_default();
+    let family = match enrolment.purpose {
+        Purpose::Zone if call.catalog.durable.is_from_backup(stored) => {
+            return Err(Error::not_enrolled(
+                "the token was made before the control plane was restored; have a new one made",
+            ));
+        }
+        Purpose::Zone => Family::zone(),
+        Purpose::Workload => Family::dataplane(mesh),
+    };
+    match keys::known(&call.catalog, &family, mesh).revoked.contains(&token_id(stored.name())) {
+        true => Err(Error::not_enrolled("the token was revoked; have a new one made")),
+        false => Ok(()),
+    }
+}
+
 async fn redeem(call: Call, body: Input<RedeemRequest>) -> Answer<Credential> {
     entrance(&call)?;
     let RedeemRequest { secret, installation } = body.fields(&call).await?;
@@ -285,6 +309,7 @@ async fn redeem(call: Call, body: Input<RedeemRequest>) -> Answer<Credential> {
             enrolment.expires
         )));
     }
+    require_not_revoked(&call, &stored, &enrolment)?;
     let name = enrolment.name.clone();
     let is_online = ResourceKey::new(Kind::ZoneInsight, "", &name)
         .ok()
@@ -329,13 +354,22 @@ async fn redeem(call: Call, body: Input<RedeemRequest>) -> Answer<Credential> {
 async fn credential(call: &Call, enrolment: &Enrolment, machine: Option<String>) -> Result<Credential, Error> {
     let (entrance, name) = (entrance(call)?, &enrolment.name);
     let mesh = enrolment.mesh.clone().unwrap_or_default();
+    let id = Some(token_id(call.param("name")));
     let issued = match enrolment.purpose {
         Purpose::Zone => {
             let claims = ZoneClaims {
                 zone: name.clone(),
                 scope: vec!["cp".to_owned()],
             };
-            sign(call, Family::zone(), String::new(), claims, MACHINE_LIFE, name.clone()).await?
+            sign(
+                call,
+                Family::zone(),
+                String::new(),
+                claims,
+                MACHINE_LIFE,
+                Subject { name: name.clone(), id },
+            )
+            .await?
         }
         Purpose::Workload => {
             let claims = DataplaneClaims {
@@ -344,7 +378,10 @@ async fn credential(call: &Call, enrolment: &Enrolment, machine: Option<String>)
                 machine,
                 ..DataplaneClaims::default()
             };
-            let subject = format!("{mesh}/{name}");
+            let subject = Subject {
+                name: format!("{mesh}/{name}"),
+                id,
+            };
             sign(call, Family::dataplane(&mesh), mesh.clone(), claims, MACHINE_LIFE, subject).await?
         }
     };

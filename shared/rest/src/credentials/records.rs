@@ -126,7 +126,7 @@ pub(super) async fn list(call: &Call) -> TokenList {
     };
     let kinds = [TokenKind::User, TokenKind::Zone, TokenKind::Dataplane];
     let recorded = kinds.into_iter().flat_map(|kind| issued(&call.catalog.durable, kind));
-    // The tokens of a fleet's machine all have one id, so the key has the expiry too.
+    // A renewed token keeps its id, so the key has the expiry too.
     let mut all = BTreeMap::<_, TokenInfo>::new();
     for mut token in recorded.chain(in_use) {
         let (key, users) = (
@@ -143,7 +143,13 @@ pub(super) async fn list(call: &Call) -> TokenList {
     }
     let mut items: Vec<TokenInfo> = all.into_values().collect();
     judge(&call.catalog, &mut items);
-    TokenList { items, missing }
+    let known = [Family::user(), Family::zone()].map(|family| keys::known(&call.catalog, &family, "").keys);
+    let public_keys = known.iter().flat_map(|keys| keys.values()).map(|key| key.to_pem()).collect();
+    TokenList {
+        items,
+        missing,
+        public_keys,
+    }
 }
 
 async fn get(call: Call) -> Answer<TokenList> {

@@ -27,6 +27,7 @@ pub(super) fn routes() -> Vec<Route> {
         GET "/_changes" => changes, Reader, query: [required_from, to, TYPE, MESH, NAME, HISTORY, SIZE, OFFSET];
         /// Who changed what
         GET "/_history" => log, Reader, query: [from, to, TYPE, MESH, NAME, HISTORY, SIZE,
+            flag("skipEmpty", "Leave out revisions that change no resource"),
             text("touching", "Leave out recent revisions that cannot affect the calls to the service with this KRI")];
     }
 }
@@ -78,6 +79,7 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
     let size = call.query.size()?;
     let wanted = selection(&call)?;
     let (from, to) = (past::parameter(&call, "from")?, past::parameter(&call, "to")?);
+    let skips_empty = call.query.flag("skipEmpty")?;
     let touching = Some(call.query.first("touching")).filter(|kri| !kri.is_empty());
     let touching = touching.map(|kri| (call.catalog.clone(), kri.parse::<Kri>()));
     let (from, to, mut found) = past::read_blocking(&call, move |view| {
@@ -114,6 +116,7 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
             found.extend(
                 read.into_iter()
                     .filter(|entry| !unrelated.contains(&entry.revision))
+                    .filter(|entry| !skips_empty || !entry.changes.is_empty())
                     .filter_map(without_bookkeeping),
             );
         }

@@ -161,3 +161,79 @@ async fn issued_tokens_do_not_push_changes_out_of_the_history() {
     }
     assert_eq!(newest().await, before);
 }
+
+async fn renewed(server: &Server, token: &str) -> String {
+    server.post("/tokens/renew", json!({"token": token})).await.is(200).text()
+}
+
+fn id_of(token: &str) -> String {
+    ursa_pki::token::Summary::of(token).unwrap().id
+}
+
+#[tokio::test]
+async fn revoking_any_token_of_a_line_ends_the_whole_line_and_no_other() {
+    let server = Server::global().await;
+    for (kind, claims) in [
+        ("zone", json!({"zone": "east"})),
+        ("dataplane", json!({"mesh": "default", "name": "web-1"})),
+    ] {
+        let other = issue(&server, kind, claims.clone()).await;
+        for revoked in 0..3 {
+            let first = issue(&server, kind, claims.clone()).await;
+            let second = renewed(&server, &first).await;
+            let line = [renewed(&server, &second).await, second, first];
+            server
+                .post("/tokens/revoke", json!({"id": id_of(&line[revoked]).to_uppercase()}))
+                .await
+                .is(200);
+            for token in &line {
+                assert_eq!(renewal(&server, token).await, 401);
+            }
+        }
+        renewed(&server, &other).await;
+    }
+}
+
+#[tokio::test]
+async fn a_renewal_outlives_an_ordinary_rotation_but_not_one_after_a_leak() {
+    let server = Server::global().await;
+    for (kind, mesh, claims) in [
+        ("zone", "", json!({"zone": "east"})),
+        ("dataplane", "default", json!({"mesh": "default"})),
+    ] {
+        let step = |step: &str, leaked: bool| {
+            server.post(
+                "/tokens/rotate-key",
+                json!({"kind": kind, "mesh": mesh, "step": step, "leaked": leaked}),
+            )
+        };
+        let first = issue(&server, kind, claims.clone()).await;
+        step("begin", false).await.is(200);
+        let second = renewed(&server, &first).await;
+        step("finish", false).await.is(200);
+        assert_eq!([renewal(&server, &first).await, renewal(&server, &second).await], [401, 200]);
+
+        step("begin", true).await.is(200);
+        assert_eq!(renewal(&server, &second).await, 409);
+        server.post("/tokens/nodes", json!({"token": second})).await.is(200);
+        let new = issue(&server, kind, claims).await;
+        step("finish", true).await.is(400);
+        step("finish", false).await.is(200);
+        assert_eq!([renewal(&server, &second).await, renewal(&server, &new).await], [401, 200]);
+    }
+}
+
+#[tokio::test]
+async fn an_unlisted_token_is_revoked_in_any_spelling_and_in_no_guessed_mesh() {
+    let server = Server::global().await;
+    let unlisted = server.user_token("jane", &["mesh-system:admin"]);
+    let id = id_of(&unlisted).to_uppercase();
+    server.post("/tokens/revoke", json!({"id": id, "kind": "user"})).await.is(200);
+    assert_eq!(status_with(&server, &unlisted).await, 401);
+
+    let revoke = |mesh: &str| server.post("/tokens/revoke", json!({"id": id, "kind": "dataplane", "mesh": mesh}));
+    assert!(revoke("").await.is(200).text().contains("of mesh default"));
+    server.put("/meshes/shop", json!({"type": "Mesh", "name": "shop"})).await.is(201);
+    assert!(revoke("").await.is(400).text().contains("--mesh"));
+    assert!(revoke("shop").await.is(200).text().contains("of mesh shop"));
+}

@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tonic::{Code, Request};
-use ursa_proto::peer::{LoadKit, RecoveryKit, recovery_kits_client::RecoveryKitsClient};
+use ursa_backend::revocations;
+use ursa_proto::peer::{LoadKit, RecoveryKit, TokenLedger, recovery_kits_client::RecoveryKitsClient};
 use ursa_runtime::lease::within;
 
 use super::{
@@ -35,12 +36,28 @@ pub(super) async fn gathered(session: &Session<'_>) {
     }
 }
 
+/// Gives the global control plane its ledger of revocations, in case it was restored. This comes first in a session: the zone's own token
+/// may need a key in the ledger, and the sync may replace the ledger.
+pub(super) async fn hand_back(session: &Session<'_>) -> Result<(), String> {
+    let Some(content) = revocations::stored_ledger(&session.client.parts.source.peek().durable) else {
+        return Ok(());
+    };
+    let mut client = RecoveryKitsClient::new(session.channel.clone());
+    match within(CALL, client.hand_back(session.request(TokenLedger { content: content.into() }))).await {
+        Ok(Err(status)) if !matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
+            Err(failure(session.address, &status))
+        }
+        Ok(_) => Ok(()),
+        Err(late) => Err(format!("handing back the revocations: {late}")),
+    }
+}
+
 /// Gives the zone its kit if it needs it. Kuma and earlier releases keep no kits, so the zone goes on without one.
 pub(super) async fn load(session: &Session<'_>) -> Result<(), String> {
     let Some(recovery) = session.client.recovery.get().filter(|recovery| recovery.needs_kit()) else {
         return Ok(());
     };
-    let mut client = RecoveryKitsClient::new(session.channel.clone());
+    let mut client = RecoveryKitsClient::new(session.channel.clone()).max_decoding_message_size(crate::MAX_DECODED_BYTES);
     match within(CALL, client.load(session.request(LoadKit {}))).await {
         Ok(Ok(kit)) => recovery.take(kit.into_inner()).await,
         Ok(Err(status)) if status.code() == Code::Unimplemented => recovery.take(RecoveryKit::default()).await,

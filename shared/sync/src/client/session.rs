@@ -130,7 +130,11 @@ pub(super) async fn run(
         ours: watch::Sender::new(false),
         heard: AtomicU64::new(0),
     };
-    if let Some(Err(why)) = cancel.run_until_cancelled(Box::pin(recovery::load(&session))).await {
+    let recovering = Box::pin(async {
+        recovery::hand_back(&session).await?;
+        recovery::load(&session).await
+    });
+    if let Some(Err(why)) = cancel.run_until_cancelled(recovering).await {
         return why;
     }
     // This token stops the GlobalToZoneSync stream gracefully when any other stream of the connection ends. Dropping the GlobalToZoneSync

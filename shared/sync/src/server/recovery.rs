@@ -1,18 +1,24 @@
 //! Stores the recovery kit of each zone, in two GlobalSecrets that the Zone owns. They are never synced, and only the zone itself gets them.
+//! After a restore, it also takes back the ledger of revocations that the zones keep.
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
-use ursa_backend::keys;
+use ursa_backend::{CONTROL_PLANE, keys, revocations};
 use ursa_model::{
     Kind, Labels, ResourceKey, ZoneName,
     kind::secret::Secret,
     labels::{self, KDS_SYNC, MANAGED_BY},
 };
-use ursa_proto::peer::{KitSaved, LoadKit, RecoveryKit, recovery_kits_server::RecoveryKits};
-use ursa_state::{Expect, Op, Put};
+use ursa_proto::peer::{KitSaved, LedgerRead, LoadKit, RecoveryKit, TokenLedger, recovery_kits_server::RecoveryKits};
+use ursa_runtime::error::Chain;
+use ursa_state::{Expect, Mode, Op, Put, View};
 
 use super::{Inner, KdsServer, caller::Caller, down};
-use crate::{MAX_KIT_BYTES, storing};
+use crate::{MAX_KIT_BYTES, ports::SinkError, storing};
+
+/// Number of attempts to store a ledger's changes. Several zones hand theirs back at the same time.
+const LEDGER_ATTEMPTS: usize = 3;
 
 /// Returns the keys of the GlobalSecrets with a zone's server CA and with its resources.
 fn secrets(zone: &ZoneName) -> Result<[ResourceKey; 2], Status> {
@@ -32,6 +38,31 @@ fn put(zone: &ZoneName, key: ResourceKey, content: &[u8]) -> Option<Op> {
         owner: ResourceKey::new(Kind::Zone, "", zone.as_str()).ok(),
         expect: Expect::Any,
     }))
+}
+
+/// Adds this control plane's copies of the zone's resources to a kit that had no room for them. Returns `None` for any other kit.
+fn with_copies(kit: &RecoveryKit, zone: &ZoneName, view: &View) -> Option<RecoveryKit> {
+    let mut content = serde_json::from_slice::<Value>(&kit.resources)
+        .ok()
+        .filter(|content| content["isComplete"] == false)?;
+    let (mut copies, mut changed_ms) = (Vec::new(), kit.changed_ms);
+    for copy in view
+        .iter()
+        .filter(|copy| copy.origin() == Some(labels::Origin::Zone) && copy.zone() == Some(zone.as_str()))
+    {
+        let (key, owner) = (
+            copy.key.renamed(copy.display_name()).ok()?,
+            ResourceKey::mesh_itself(copy.mesh()).ok(),
+        );
+        copies.push(json!({"key": key, "labels": copy.labels, "spec": copy.spec.to_value(), "status": copy.status, "owner": owner}));
+        changed_ms = changed_ms.max(copy.modified.0);
+    }
+    content.as_object_mut()?.insert("copies".to_owned(), copies.into());
+    Some(RecoveryKit {
+        resources: content.to_string().into(),
+        changed_ms,
+        ..kit.clone()
+    })
 }
 
 impl Inner {
@@ -57,12 +88,44 @@ impl Inner {
 
 #[tonic::async_trait]
 impl RecoveryKits for KdsServer {
+    async fn hand_back(&self, request: Request<TokenLedger>) -> Result<Response<LedgerRead>, Status> {
+        let (parts, content) = (&self.inner.parts, request.into_inner().content);
+        let (sink, cancel) = (parts.sink.as_ref(), parts.tasks.cancel_token());
+        for _ in 0..LEDGER_ATTEMPTS {
+            let catalog = parts.source.peek();
+            let Some(ledger) = revocations::lost_ledger(&catalog, &content) else {
+                return Ok(Response::new(LedgerRead {}));
+            };
+            let failed = |why: String| {
+                tracing::error!(
+                    why,
+                    "the revocations after the backup cannot be stored: repeat them with `ursactl token`"
+                );
+                Status::failed_precondition("the ledger cannot be stored")
+            };
+            let ops = Box::pin(revocations::merge(&catalog, &ledger)).await;
+            let mut set = storing::changeset(ops.map_err(|why| failed(Chain(&why).to_string()))?, CONTROL_PLANE);
+            set.mode = Mode::Atomic;
+            match storing::propose(sink, &set, &cancel, None).await {
+                Ok(applied) if applied.rejected.is_none() => {
+                    tracing::info!(target: "audit", event = "revocations_restored", revision = applied.revision);
+                    return Ok(Response::new(LedgerRead {}));
+                }
+                Ok(_) => storing::barrier(sink, &cancel).await?,
+                Err(why @ SinkError::Refused(_)) => return Err(failed(why.to_string())),
+                Err(why) => return Err(storing::status(&why)),
+            }
+        }
+        Err(Status::unavailable("others are changing the keys of tokens"))
+    }
+
     async fn load(&self, request: Request<LoadKit>) -> Result<Response<RecoveryKit>, Status> {
         let (caller, kit) = self.inner.kit(&request).await?;
         if !kit.resources.is_empty() {
             tracing::info!(target: "audit", event = "recovery_kit_loaded", zone = %caller.zone, instance = caller.instance);
         }
-        Ok(Response::new(kit))
+        let completed = with_copies(&kit, &caller.zone, &self.inner.parts.source.peek().durable);
+        Ok(Response::new(completed.unwrap_or(kit)))
     }
 
     async fn save(&self, request: Request<RecoveryKit>) -> Result<Response<KitSaved>, Status> {
