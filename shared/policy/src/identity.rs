@@ -1,11 +1,14 @@
 //! Selects a proxy's MeshIdentity, and renders the proxy's SPIFFE ID. It does no I/O. Validating the ID (ursa-pki) and issuing the certificate happen
 //! elsewhere. Source: Kuma, `pkg/core/resources/apis/meshidentity/api/v1alpha1/helpers.go`.
 
-use std::sync::Arc;
+use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
 use ursa_model::{
     Labels,
-    kind::{dataplane::Dataplane, mesh_identity::MeshIdentity},
+    kind::{
+        dataplane::Dataplane,
+        mesh_identity::{MeshIdentity, ProviderType},
+    },
     labels, template,
 };
 
@@ -65,17 +68,60 @@ pub fn spiffe_id(identity: &Parsed<MeshIdentity>, zone: &str, dataplane: &Parsed
     let label = |key: &str| dataplane.resource.label(key).map(str::to_owned);
     let value = |name: &str| match name {
         "TrustDomain" => Some(domain.clone()),
-        "Namespace" => Some(label(labels::K8S_NAMESPACE).unwrap_or_default()),
-        "ServiceAccount" => Some(label(labels::K8S_SERVICE_ACCOUNT).unwrap_or_default()),
-        "Workload" => Some(label(labels::WORKLOAD).unwrap_or_default()),
-        _ => None,
+        _ => label_of_variable(name).map(|key| label(key).unwrap_or_default()),
     };
-    let default = match dataplane.resource.label(labels::ENV) {
+    let path = template::render(path_for(&identity.spec, &dataplane.resource.labels), value, label)?;
+    Ok(format!("spiffe://{domain}{path}"))
+}
+
+/// Returns the Dataplane's label that a variable of a path template stands for.
+fn label_of_variable(name: &str) -> Option<&'static str> {
+    match name {
+        "Namespace" => Some(labels::K8S_NAMESPACE),
+        "ServiceAccount" => Some(labels::K8S_SERVICE_ACCOUNT),
+        "Workload" => Some(labels::WORKLOAD),
+        _ => None,
+    }
+}
+
+/// Returns the template of the path for a proxy with these labels.
+fn path_for<'a>(identity: &'a MeshIdentity, proxy: &Labels) -> &'a str {
+    path_template(identity).unwrap_or(match proxy.get(labels::ENV).map(String::as_str) {
         Some(labels::KUBERNETES) => DEFAULT_PATH_OF_PODS,
         _ => DEFAULT_PATH,
+    })
+}
+
+/// Returns the keys of the labels by which a proxy could choose the SPIFFE ID in its certificate: those that the identity's path reads,
+/// and those of its selector, unless it gives the default IDs. `proxy` has the proxy's labels.
+///
+/// Labels that say where a proxy runs are left out, because the zone sets them. SPIRE checks a workload by itself, so it needs none.
+pub fn deciding_labels(identity: &MeshIdentity, proxy: &Labels) -> BTreeSet<String> {
+    if identity
+        .provider
+        .as_ref()
+        .is_none_or(|provider| provider.kind == ProviderType::Spire)
+    {
+        return BTreeSet::new();
+    }
+    let keys = RefCell::new(BTreeSet::new());
+    let read = |key: Option<&str>| {
+        keys.borrow_mut().extend(key.map(str::to_owned));
+        Some(String::new())
     };
-    let path = template::render(path_template(&identity.spec).unwrap_or(default), value, label)?;
-    Ok(format!("spiffe://{domain}{path}"))
+    // An invalid template gives no ID, so its error does not matter here.
+    let _ = template::render(
+        path_for(identity, proxy),
+        |name| read(label_of_variable(name)),
+        |key| read(Some(key)),
+    );
+    let mut keys = keys.into_inner();
+    let domain = identity.spiffe_id.as_ref().and_then(|templates| templates.trust_domain.as_deref());
+    if domain.is_some_and(|domain| domain != DEFAULT_TRUST_DOMAIN) || path_template(identity).is_some_and(|path| path != DEFAULT_PATH) {
+        keys.extend(wanted(identity).into_iter().flat_map(|selector| selector.keys().cloned()));
+    }
+    keys.retain(|key| ![labels::MESH, labels::ZONE, labels::ENV, labels::ORIGIN].contains(&key.as_str()));
+    keys
 }
 
 #[cfg(test)]

@@ -243,6 +243,14 @@ fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Desired
         ));
         return DesiredSvid::Nothing;
     }
+    if let Some(tag) = world.lacking_tags(&chosen.spec, &dataplane.resource).first() {
+        problems.push(format!(
+            "{proxy} gets no certificate of {}: generate its token with --tag {tag}",
+            chosen.resource.key
+        ));
+        // A new MeshIdentity must not take a running proxy's certificate away.
+        return DesiredSvid::Same;
+    }
     match identity::spiffe_id(chosen, world.zone.as_str(), dataplane) {
         Ok(spiffe_id) => DesiredSvid::Certificate(
             Basis {

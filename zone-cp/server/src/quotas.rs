@@ -6,7 +6,7 @@
 //! Envoy allows all requests and only rarely tries to reach this service ([`ursa_zone_xds::quotas::cluster`]).
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     sync::{Arc, atomic::AtomicBool, atomic::Ordering},
     time::Duration,
 };
@@ -18,7 +18,6 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family},
     registry::Registry,
 };
-use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -41,10 +40,6 @@ use stock::{Allowances, Verdict};
 
 /// Timeout of a quota request to the global control plane. Envoy waits twice as long for this service ([`RATE_LIMIT_TIMEOUT`]).
 const GLOBAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a verified token is cached.
-const TRUST: Duration = Duration::from_secs(60);
-/// Maximum number of cached tokens.
-const MAX_TRUSTED: usize = 16 * 1024;
 /// Maximum number of policies with their own metric label. All others share an empty label.
 const MAX_COUNTED: usize = 1000;
 
@@ -71,7 +66,6 @@ struct Inner {
     /// Notified when a quota request to the global control plane has completed or failed.
     answered: Notify,
     away: AtomicBool,
-    trusted: Mutex<HashMap<[u8; 32], Instant>>,
     requests: Family<Label, Counter>,
     /// The policies that have their own metric label.
     counted: Mutex<HashSet<String>>,
@@ -112,7 +106,6 @@ impl RateLimiter {
                 needed: Notify::new(),
                 answered: Notify::new(),
                 away: AtomicBool::new(false),
-                trusted: Mutex::default(),
                 requests: Family::default(),
                 counted: Mutex::default(),
             }),
@@ -232,28 +225,11 @@ impl Inner {
 
     /// Checks that the caller is a proxy of the mesh.
     fn check(&self, mesh: &str, token: Option<&str>) -> Result<(), Status> {
-        let mut hash = Sha256::new();
-        hash.update(mesh);
-        hash.update([0]);
-        hash.update(token.unwrap_or_default());
-        let (hash, now): ([u8; 32], _) = (hash.finalize().into(), Instant::now());
-        if self.trusted.lock().get(&hash).is_some_and(|until| *until > now) {
-            return Ok(());
-        }
         let anyone = ProxyId::new(mesh, "");
         self.registrar
             .tokens
             .is_of_mesh(&anyone, token, OffsetDateTime::now_utc())
-            .map_err(|denied| Status::unauthenticated(Chain(&denied).to_string()))?;
-        let mut trusted = self.trusted.lock();
-        if trusted.len() >= MAX_TRUSTED {
-            trusted.retain(|_, until| *until > now);
-            if trusted.len() >= MAX_TRUSTED {
-                trusted.clear();
-            }
-        }
-        trusted.insert(hash, now + TRUST);
-        Ok(())
+            .map_err(|denied| Status::unauthenticated(Chain(&denied).to_string()))
     }
 }
 

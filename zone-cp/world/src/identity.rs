@@ -1,7 +1,7 @@
 //! Computes the trust domain, SPIFFE IDs and CA Secret names of a MeshIdentity in this zone. Templates: [`ursa_policy::identity`].
 
 use ursa_model::{
-    Kind, Resource, ResourceKey,
+    Kind, Labels, Resource, ResourceKey,
     kind::{
         dataplane::Dataplane,
         mesh_identity::{MeshIdentity, MeshIdentityStatus},
@@ -9,7 +9,10 @@ use ursa_model::{
     template,
 };
 use ursa_pki::{SpiffeId, TrustDomain};
-use ursa_policy::{Parsed, identity::path_template};
+use ursa_policy::{
+    Parsed,
+    identity::{deciding_labels, path_template},
+};
 
 /// Why an identity gives a proxy no SPIFFE id.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +61,17 @@ pub fn spiffe_id(identity: &Parsed<MeshIdentity>, zone: &str, dataplane: &Parsed
 /// workload (Kuma: `pkg/xds/auth/universal/authenticator.go`).
 pub fn uses_workload(identity: &MeshIdentity) -> bool {
     path_template(identity).is_none_or(|path| path.contains(".Workload"))
+}
+
+/// Returns the labels of a proxy that decide its SPIFFE ID, and that its token does not name, as `KEY=VALUE`. `bound` has the labels that
+/// the token allows; `None` allows all.
+pub fn unbound_labels(identity: &MeshIdentity, proxy: &Labels, bound: Option<&[(String, String)]>) -> Vec<String> {
+    let Some(bound) = bound else { return Vec::new() };
+    let deciding = deciding_labels(identity, proxy)
+        .into_iter()
+        .filter_map(|key| proxy.get_key_value(&key));
+    let unbound = deciding.filter(|label| !bound.iter().any(|(key, value)| (key, value) == *label));
+    unbound.map(|(key, value)| format!("{key}={value}")).collect()
 }
 
 /// Names of the secrets that hold the CA which this zone generates: certificate and key. Source: Kuma,

@@ -156,6 +156,8 @@ pub struct NewStream {
     pub advertised: Option<Advertised>,
     /// The workload that the proxy's token is bound to. `None` if the token is valid for any workload.
     pub workload: Option<Arc<str>>,
+    /// The keys and values of the labels that the proxy's token allows. `None` if all labels count, as for a Pod.
+    pub bound_labels: Option<Vec<(String, String)>>,
     /// Envoy already has a configuration from an earlier stream.
     pub warm: bool,
     /// The spec of the Dataplane as the proxy sent it. `None` if the Dataplane was created separately.

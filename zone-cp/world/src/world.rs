@@ -8,7 +8,7 @@ use ursa_model::{
     Kind, Origin, Resource, ResourceKey, ZoneName, drain,
     kind::{
         hostname_generator::{self, HostnameGenerator},
-        mesh::{Destinations, OFFLINE_ZONES, OfflineZones, closes_guards, is_closed},
+        mesh::{Destinations, OFFLINE_ZONES, OfflineZones, binds_labels, closes_guards, is_closed},
         mesh_identity::MeshIdentity,
     },
     labels,
@@ -146,8 +146,13 @@ impl World {
                 OfflineZones::default()
             });
             let is_on_demand = Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand);
-            let settings = (offline, is_closed(&mesh.labels), closes_guards(&mesh.labels));
-            let settings_of = |mesh: &MeshWorld| (mesh.offline, mesh.is_closed, mesh.closes_guards);
+            let settings = (
+                offline,
+                is_closed(&mesh.labels),
+                closes_guards(&mesh.labels),
+                binds_labels(&mesh.labels),
+            );
+            let settings_of = |mesh: &MeshWorld| (mesh.offline, mesh.is_closed, mesh.closes_guards, mesh.binds_labels);
             let has_same_labels = |old: &MeshWorld| settings_of(old) == settings && old.is_on_demand == is_on_demand;
             let has_same_inputs = |old: &MeshWorld| old.has_inputs(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains);
             let next = match (old, of_mesh) {
@@ -158,7 +163,7 @@ impl World {
                     next.zone = self.zone.as_str().into();
                     let mut found = next.follow(&inputs, &generators, view, of_mesh.filter(|_| old.is_some()));
                     if settings_of(&next) != settings {
-                        (next.offline, next.is_closed, next.closes_guards) = settings;
+                        (next.offline, next.is_closed, next.closes_guards, next.binds_labels) = settings;
                         found.topics.insert(Topic::Everything);
                     }
                     if std::mem::replace(&mut next.drains, drains.clone()) != drains {
@@ -238,6 +243,15 @@ impl World {
             }
             _ => true,
         }
+    }
+
+    /// Returns the labels that the token of a connected proxy lacks for a certificate of this identity, as `KEY=VALUE`. A lenient mesh
+    /// requires none.
+    pub fn lacking_tags(&self, identity: &MeshIdentity, dataplane: &Resource) -> Vec<String> {
+        let is_strict = self.mesh(dataplane.mesh()).is_some_and(|mesh| mesh.binds_labels);
+        let stream = self.stream(&ProxyId::new(dataplane.mesh(), dataplane.name())).filter(|_| is_strict);
+        let bound = stream.and_then(|stream| stream.new.bound_labels.as_deref());
+        identity::unbound_labels(identity, &dataplane.labels, bound)
     }
 
     /// The SPIFFE ID in a proxy's certificate.

@@ -11,13 +11,18 @@ use super::{
     Kind, Scope, Spec,
     common::{TargetKind, TargetRef, validate_len, validate_target_ref},
 };
-use crate::{resource::ResourceKey, validate::Violations};
+use crate::{
+    labels::{LISTENER_ZONE_EGRESS, LISTENER_ZONE_INGRESS, WORKLOAD},
+    resource::ResourceKey,
+    validate::Violations,
+};
 
 /// Maximum number of rules, and of items in each of their lists.
 const MAX_ITEMS: usize = 256;
 /// The value of a rule's `mesh` that matches every mesh.
 const EVERY_MESH: &str = "*";
-const WORKLOAD: &str = "kuma.io/workload";
+/// The tags that let a token's proxy be the ingress and the egress of its zone. Only a rule that names them gives them.
+pub const ZONE_PROXY_TAGS: [&str; 2] = [LISTENER_ZONE_INGRESS, LISTENER_ZONE_EGRESS];
 
 /// A set of permissions for the REST API. An AccessRoleBinding gives it to users and groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,7 +168,12 @@ pub enum Action<'a> {
         specs: &'a [&'a Value],
     },
     /// Generating a dataplane token with these tags.
-    DataplaneToken { mesh: &'a str, tags: &'a [(String, Vec<String>)] },
+    DataplaneToken {
+        mesh: &'a str,
+        tags: &'a [(String, Vec<String>)],
+        /// The names of the tags that give the proxy an identity or a role. A condition must name them. Other tags only narrow the token.
+        granting: &'a [&'a str],
+    },
     /// An operation that concerns no resource.
     Other(Access),
 }
@@ -193,9 +203,25 @@ impl AccessRole {
     pub fn allows(&self, action: &Action<'_>) -> bool {
         self.rules.iter().any(|rule| rule.allows(action))
     }
+
+    /// Whether the role may issue a dataplane token with this granting tag, together with whatever other tags its rule requires.
+    pub fn grants_tag(&self, mesh: &str, name: &str, value: &str) -> bool {
+        self.rules.iter().filter(|rule| rule.issues_tokens(mesh)).any(|rule| {
+            let mut named = rule.token_conditions().flat_map(|condition| &condition.tags);
+            named.any(|tag| tag.name == name && tag.value == value) || (rule.when.is_empty() && !ZONE_PROXY_TAGS.contains(&name))
+        })
+    }
 }
 
 impl Rule {
+    fn issues_tokens(&self, mesh: &str) -> bool {
+        self.access.contains(&Access::GenerateDataplaneToken) && [mesh, EVERY_MESH, ""].contains(&self.mesh.as_str())
+    }
+
+    fn token_conditions(&self) -> impl Iterator<Item = &TokenCondition> {
+        self.when.iter().filter_map(|condition| condition.dp_token.as_ref())
+    }
+
     fn allows(&self, action: &Action<'_>) -> bool {
         let gives = |access: Access| self.access.iter().any(|given| given.canonical() == access.canonical());
         let has = |list: &[String], wanted: &str| list.iter().any(|item| item == wanted);
@@ -221,10 +247,10 @@ impl Rule {
                 let fits = |spec: &&Value| self.when.is_empty() || kind.descriptor().policy.is_some() && fits(&self.when, spec);
                 gives(access) && typed && here && named && specs.iter().all(fits)
             }
-            Action::DataplaneToken { mesh, tags } => {
-                let fits = |condition: &Condition| condition.dp_token.as_ref().is_some_and(|wanted| wanted.fits(tags));
-                let here = [mesh, EVERY_MESH, ""].contains(&self.mesh.as_str());
-                gives(Access::GenerateDataplaneToken) && here && (self.when.is_empty() || self.when.iter().any(fits))
+            Action::DataplaneToken { mesh, tags, granting } => {
+                let names_all = |wanted: &TokenCondition| granting.iter().all(|name| wanted.tags.iter().any(|tag| tag.name == *name));
+                let is_free = self.when.is_empty() && !granting.iter().any(|name| ZONE_PROXY_TAGS.contains(name));
+                self.issues_tokens(mesh) && (is_free || self.token_conditions().any(|wanted| wanted.fits(tags) && names_all(wanted)))
             }
             Action::Other(access) => gives(access) && self.mesh.is_empty() && self.when.is_empty(),
         }

@@ -16,8 +16,14 @@ pub const DESTINATIONS: &str = "ursa.io/destinations";
 pub const OUTBOUND: &str = "ursa.io/outbound";
 /// Label of a Mesh: `closed`, which a new Mesh gets, or `open`. See [`closes_guards`].
 pub const GUARDS: &str = "ursa.io/guards";
+/// Label of a Mesh: `strict`, which a new Mesh gets, or `lenient`. See [`binds_labels`].
+pub const TOKEN_BINDING: &str = "ursa.io/token-binding";
 /// The labels that a new Mesh gets if it is written without them, with their values.
-pub const INITIAL_LABELS: [(&str, &str); 2] = [(DESTINATIONS, Destinations::ON_DEMAND), (GUARDS, "closed")];
+pub const INITIAL_LABELS: [(&str, &str); 3] = [
+    (DESTINATIONS, Destinations::ON_DEMAND),
+    (GUARDS, "closed"),
+    (TOKEN_BINDING, "strict"),
+];
 
 /// Adds the [`INITIAL_LABELS`] to a Mesh that is written without them. A Mesh that exists keeps its `stored` values instead.
 pub fn complete_labels(labels: &mut Labels, stored: Option<&Labels>) {
@@ -32,6 +38,12 @@ pub fn complete_labels(labels: &mut Labels, stored: Option<&Labels>) {
 /// connections pass unchecked. A Mesh without the label [`GUARDS`] is open. An unknown value counts as `closed`.
 pub fn closes_guards(labels: &Labels) -> bool {
     labels.get(GUARDS).is_some_and(|value| value != "open")
+}
+
+/// Whether a proxy's token must name each label that the proxy's SPIFFE ID depends on. Otherwise it must name only the workload. A Mesh
+/// without the label [`TOKEN_BINDING`] is lenient. An unknown value counts as `strict`.
+pub fn binds_labels(labels: &Labels) -> bool {
+    labels.get(TOKEN_BINDING).is_some_and(|value| value != "lenient")
 }
 
 /// Whether a Mesh is closed, which is the default of Kuma 3.0. In a closed mesh, a sidecar can call only the services that its Dataplane lists, and needs a

@@ -110,6 +110,7 @@ fn asked(call: &Call) -> Result<Option<Action<'_>>, Error> {
             Access::GenerateDataplaneToken => Action::DataplaneToken {
                 mesh: call.query.first("mesh"),
                 tags: &[],
+                granting: &[],
             },
             other => Action::Other(other),
         }));

@@ -1,6 +1,7 @@
 //! How a route is declared, and how a request reaches its handler.
 pub(crate) mod call;
 pub(crate) mod gate;
+mod grants;
 pub(crate) mod gui;
 pub(crate) mod input;
 pub(crate) mod operation;

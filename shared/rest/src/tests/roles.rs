@@ -233,3 +233,97 @@ async fn reading_may_need_a_token() {
         [200, 401, 401]
     );
 }
+
+fn token_rule(tags: &[(&str, &str)]) -> Value {
+    let tags = Vec::from_iter(tags.iter().map(|(name, value)| json!({"name": name, "value": value})));
+    json!({"mesh": "default", "access": ["GENERATE_DATAPLANE_TOKEN"], "when": [{"dpToken": {"tags": tags}}]})
+}
+
+#[tokio::test]
+async fn a_rule_must_name_each_tag_that_gives_an_identity_or_a_role() {
+    const EGRESS: &str = "kuma.io/listener-zoneegress";
+    let (server, jane) = with_rules(json!([
+        token_rule(&[("kuma.io/workload", "shop")]),
+        token_rule(&[("kuma.io/workload", "shop"), ("app", "shop")]),
+        token_rule(&[("kuma.io/workload", "out"), (EGRESS, "enabled")]),
+        token_rule(&[("team", "a")]),
+        {"mesh": "other", "access": ["GENERATE_DATAPLANE_TOKEN"]},
+    ]))
+    .await;
+    server.put("/meshes/other", json!({"type": "Mesh", "name": "other"})).await.is(201);
+    let identity = json!({"type": "MeshIdentity", "mesh": "default", "name": "a", "spec": {
+        "selector": {"dataplane": {"matchLabels": {"tier": "gold"}}}, "spiffeID": {"path": "/{{ .Workload }}/{{ label \"app\" }}"},
+        "provider": {"type": "Bundled", "bundled": {"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}}}}});
+    server.put("/meshes/default/meshidentities/a", identity).await.is(201);
+    for (mesh, workload, tags, status) in [
+        ("default", "shop", json!({"version": ["1"]}), 200),
+        ("default", "shop", json!({"app": ["shop"]}), 200),
+        ("default", "shop", json!({"app": ["shop", "bank"]}), 403),
+        ("default", "shop", json!({"tier": ["gold"]}), 403),
+        ("default", "shop", json!({EGRESS: ["enabled"]}), 403),
+        ("default", "out", json!({EGRESS: ["enabled"]}), 200),
+        (
+            "default",
+            "out",
+            json!({EGRESS: ["enabled"], "kuma.io/listener-zoneingress": ["enabled"]}),
+            403,
+        ),
+        ("default", "bank", json!({"team": ["a"]}), 403),
+        ("other", "bank", json!({"app": ["bank"]}), 200),
+        ("other", "bank", json!({EGRESS: ["enabled"]}), 403),
+    ] {
+        let body = json!({"mesh": mesh, "name": "a", "workload": workload, "tags": tags});
+        assert_eq!(
+            jane.call(&server, Method::POST, "/tokens/dataplane", &body).await.status,
+            status,
+            "{body}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_team_gives_its_proxies_no_private_key_that_it_may_not_read() {
+    let own = json!({"types": ["Secret"], "names": ["own"], "access": ["READ"]});
+    let (server, jane) = with_rules(json!([token_rule(&[("kuma.io/workload", "shop")]), {"access": ["CREATE", "UPDATE"]}, own])).await;
+    let gateway = |workload: &str, secret: &str| {
+        let tls = json!({"certificates": [{"type": "Secret", "secretRef": {"kind": "Secret", "name": secret}}]});
+        json!({"type": "MeshGateway", "mesh": "default", "name": "a", "spec": {
+            "targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": workload}},
+            "listeners": [{"name": "https", "port": 443, "protocol": "HTTPS", "tls": tls}]}})
+    };
+    let path = "/meshes/default/meshgateways/a";
+    for (workload, secret, status) in [("edge", "bank", 201), ("shop", "bank", 403), ("shop", "own", 200)] {
+        assert_eq!(
+            jane.put(&server, path, &gateway(workload, secret)).await,
+            status,
+            "{workload}, {secret}"
+        );
+    }
+    jane.call(&server, Method::POST, "/changesets", &json!({"put": [gateway("shop", "bank")]}))
+        .await
+        .is(403);
+    server.put(path, gateway("shop", "bank")).await.is(200);
+    assert_eq!(
+        jane.put(&server, path, &gateway("shop", "bank")).await,
+        200,
+        "an administrator gave it"
+    );
+}
+
+#[tokio::test]
+async fn a_role_that_reaches_credentials_gets_a_warning() {
+    let (server, _) = with_rules(json!([{"access": ["READ"]}])).await;
+    for (kind, names, access, warns) in [
+        ("GlobalSecret", json!([]), "READ", true),
+        ("GlobalSecret", json!(["admin-user-token"]), "READ", true),
+        ("GlobalSecret", json!(["ca"]), "READ", false),
+        ("Secret", json!([]), "READ", true),
+        ("AccessRole", json!([]), "READ", false),
+        ("AccessRoleBinding", json!([]), "CREATE", true),
+        ("Enrolment", json!([]), "UPDATE", true),
+    ] {
+        let role = json!({"type": "AccessRole", "name": "shop", "rules": [{"types": [kind], "names": names, "access": [access]}]});
+        let answer = server.put("/access-roles/shop", role).await.is(200).json().to_string();
+        assert_eq!(answer.contains("rules[0] lets its users"), warns, "{kind} {names}: {answer}");
+    }
+}

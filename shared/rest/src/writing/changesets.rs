@@ -150,6 +150,7 @@ impl Plan {
             }
             if let Ok(key) = ResourceKey::new(kind, &mesh, &name) {
                 call.require_change(&key, Some(&document.spec))?;
+                call.require_grants(&key, &document.spec, &document.labels)?;
             }
             let plan = match plan_put(call.api(), &catalog, kind, &mesh, &name, &document).await {
                 Ok(plan) => plan,

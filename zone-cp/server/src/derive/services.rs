@@ -272,7 +272,9 @@ fn identities(world: &World, mesh: &MeshWorld, dataplanes: &[&Arc<Parsed<Datapla
             if let Ok(id) = identity::spiffe_id(i, world.zone.as_str(), dataplane) {
                 // A proxy gets a certificate only if its MeshIdentity can issue certificates and the proxy's token meets that identity's
                 // requirements.
-                let issued = mesh.authority(i).can_issue() && world.is_bound(&i.spec, &dataplane.resource);
+                let issued = mesh.authority(i).can_issue()
+                    && world.is_bound(&i.spec, &dataplane.resource)
+                    && world.lacking_tags(&i.spec, &dataplane.resource).is_empty();
                 // A SPIRE identity always counts as trusted, because SPIRE verifies the workload itself and distributes its own trust
                 // bundles.
                 trusted |= matches!(mesh.authority(i), Authority::Spire) || (issued && domains.contains_key(id.trust_domain().as_str()));

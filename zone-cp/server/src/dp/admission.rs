@@ -9,11 +9,12 @@ use ursa_pki::token::{DataplaneClaims, Error as TokenError};
 use ursa_policy::Parsed;
 use ursa_runtime::error::Chain;
 use ursa_state::View;
-use ursa_zone_world::{phase, world::MeshWorld};
+use ursa_zone_world::{identity, phase, world::MeshWorld};
 
 use super::{
-    auth::{Denied, Tokens},
-    registrar::Registered,
+    auth::Denied,
+    binding,
+    registrar::{Registered, Registrar},
 };
 
 /// Checks a proxy's token against two Dataplanes: the one that the proxy sends, and the one that is stored under the proxy's name.
@@ -22,12 +23,12 @@ use super::{
 /// Returns the reason why the proxy is refused.
 pub(super) fn authenticate(
     view: &View,
-    tokens: &Tokens,
+    registrar: &Registrar,
     registered: &Registered,
     token: Option<&str>,
     now: OffsetDateTime,
 ) -> Result<DataplaneClaims, Denied> {
-    let proxy = &registered.proxy;
+    let (tokens, proxy) = (&registrar.tokens, &registered.proxy);
     let resource = Resource::unstored(
         registered.key.clone(),
         registered.labels.clone(),
@@ -45,6 +46,18 @@ pub(super) fn authenticate(
         ..MeshWorld::default()
     };
     let claims = tokens.authenticate(Some(&mesh), proxy, &dataplane, token, now)?;
+    if let Some(chosen) = mesh
+        .identities_of(&dataplane)
+        .first()
+        .filter(|_| binding::is_strict(view, &proxy.mesh))
+    {
+        let bound = binding::bound_labels(&claims, &registered.labels, registrar.in_pods);
+        let tags = identity::unbound_labels(&chosen.spec, &registered.labels, bound.as_deref());
+        if !tags.is_empty() {
+            let identity = chosen.resource.display_name().to_owned();
+            return Err(Denied::UnboundLabels { identity, tags });
+        }
+    }
     let stored = view.get(&registered.key);
     if let Some(stored) = stored.filter(|s| phase::without(&s.labels) != registered.labels) {
         tokens.may_replace(proxy, stored, token, now)?;
@@ -75,7 +88,14 @@ pub(super) fn explain(denied: &Denied, registered: &Registered) -> String {
                 labels::WORKLOAD
             )
         }
-        Denied::Token(_) | Denied::Mismatch { .. } | Denied::Tag { .. } | Denied::NoToken => {
+        Denied::UnboundLabels { tags, .. } => {
+            format!(
+                "{reason}; a token for this proxy: {} --tag {}",
+                token_command(registered),
+                tags.join(" --tag ")
+            )
+        }
+        Denied::Token(_) | Denied::Mismatch { .. } | Denied::Tag { .. } | Denied::NoZoneProxy(_) | Denied::NoToken => {
             format!("{reason}; a token for this proxy: {}", token_command(registered))
         }
         _ => reason,

@@ -33,6 +33,7 @@ pub use super::registrar::{Registered, Registrar, Unregistered};
 use super::{
     admission,
     auth::{self, Denied},
+    binding,
     insight::Insights,
     metadata,
 };
@@ -263,6 +264,7 @@ impl AdsServer {
             },
             advertised: None,
             workload: registered.labels.get(labels::WORKLOAD).map(|w| w.as_str().into()),
+            bound_labels: None,
             warm: !first.initial_resource_versions.is_empty(),
             given: meta.dataplane.take().map(|_| GivenSpec::new(&registered.canonical)),
             system_ca: meta.system_ca.clone(),
@@ -280,8 +282,11 @@ impl AdsServer {
         };
         if self.require_token {
             let refuse = |denied: Denied| Status::unauthenticated(admission::explain(&denied, &registered));
-            let claims =
-                admission::authenticate(&view, &self.registrar.tokens, &registered, token, OffsetDateTime::now_utc()).map_err(refuse)?;
+            let claims = admission::authenticate(&view, &self.registrar, &registered, token, OffsetDateTime::now_utc()).map_err(refuse)?;
+            if new.given.is_none() {
+                binding::check_stored_role(&view, &claims, &registered, self.registrar.in_pods).map_err(refuse)?;
+            }
+            new.bound_labels = binding::bound_labels(&claims, &registered.labels, self.registrar.in_pods);
             new.workload = Some(claims.workload.as_str()).filter(|w| !w.is_empty()).map(Into::into);
             if meta.advertised.is_some() && !auth::may_advertise(&claims) {
                 // Do not warn in Kubernetes, where the zone's address comes from the ingress' Service.

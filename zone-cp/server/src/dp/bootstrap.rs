@@ -316,7 +316,7 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
     }
     let claims = admission::authenticate(
         &bootstrap.registrar.view(),
-        &bootstrap.registrar.tokens,
+        &bootstrap.registrar,
         &registered,
         request.dataplane_token.as_deref(),
         OffsetDateTime::now_utc(),

@@ -4,6 +4,7 @@
 mod admission;
 pub mod ads;
 pub mod auth;
+pub mod binding;
 pub mod bootstrap;
 pub(crate) mod clocks;
 pub mod drain;

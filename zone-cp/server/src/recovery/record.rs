@@ -19,6 +19,8 @@ pub(super) struct Record {
     /// The history of the store that has taken its kit. A restore begins another history.
     pub(super) history: String,
     pub(super) has_settled: bool,
+    /// Whether only a part of the kit is stored yet. After a restart, the zone then asks for its kit again.
+    pub(super) is_partial: bool,
     /// No certificate from a lost root was issued after this time, in milliseconds since 1970.
     began_ms: u64,
     /// The root certificates whose keys are lost, as PEM.
@@ -30,6 +32,13 @@ impl Record {
         Self {
             began_ms: Timestamp::now().0,
             lost_roots,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn partial() -> Self {
+        Self {
+            is_partial: true,
             ..Self::default()
         }
     }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod admission;
+mod binding;
 mod bootstrap;
 mod drain;
 mod events;

@@ -91,6 +91,8 @@ pub struct MeshWorld {
     pub is_closed: bool,
     /// Whether a port that cannot run its guards refuses every connection ([`ursa_model::kind::mesh::closes_guards`]).
     pub closes_guards: bool,
+    /// Whether a token must name each label that its proxy's SPIFFE ID depends on ([`ursa_model::kind::mesh::binds_labels`]).
+    pub binds_labels: bool,
     /// An index from caller SPIFFE IDs to the services that MeshTrafficPermissions allow them to call. Empty unless sidecars get their
     /// destinations on demand.
     pub permitted: Arc<Permitted>,

@@ -1,0 +1,116 @@
+//! Keeps a user with a role from making a proxy more than the role names: another identity, a zone's ingress or egress, or a gateway
+//! with somebody else's private key.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+use serde_json::Value;
+use ursa_model::{
+    Kind, Labels, ResourceKey,
+    kind::{
+        access_role::{Action, ZONE_PROXY_TAGS, token_tags},
+        dataplane::Dataplane,
+        mesh_gateway::MeshGateway,
+        mesh_identity::MeshIdentity,
+    },
+    labels::{DISPLAY_NAME, K8S_PREFIX, WORKLOAD},
+    relay::TUNNELS,
+};
+use ursa_pki::token::DataplaneClaims;
+use ursa_policy::identity::deciding_labels;
+
+use super::call::Call;
+use crate::base::Error;
+
+/// Returns each Secret whose private key a gateway's proxies get, with their workload.
+fn keys_of(gateway: &MeshGateway) -> BTreeSet<(&str, &str)> {
+    let secrets = gateway.listeners.iter().flat_map(|listener| listener.secrets());
+    secrets.map(|secret| (secret, gateway.workload().unwrap_or_default())).collect()
+}
+
+impl Call {
+    /// Requires permission to issue a proxy's token with these claims. `what` completes the message "cannot access …".
+    pub(crate) fn require_token(&self, claims: &DataplaneClaims, what: &str) -> Result<(), Error> {
+        if self.is_admin() {
+            return Ok(());
+        }
+        let name = (!claims.name.is_empty()).then(|| (DISPLAY_NAME.to_owned(), vec![claims.name.clone()]));
+        let tags = token_tags(&claims.workload, claims.tags.clone().into_iter().chain(name));
+        let keys = self.granting_tags(claims);
+        let granting: Vec<&str> = tags.iter().map(|(key, _)| key.as_str()).filter(|key| keys.contains(*key)).collect();
+        let (mesh, tags) = (claims.mesh.as_str(), tags.as_slice());
+        self.require(&[Action::DataplaneToken { mesh, tags, granting: &[] }], what)?;
+        let why = format!(
+            "{what}: a rule's dpToken must name the tags that give an identity or a role, which are {}",
+            granting.join(", ")
+        );
+        self.require(
+            &[Action::DataplaneToken {
+                mesh,
+                tags,
+                granting: &granting,
+            }],
+            why,
+        )
+    }
+
+    /// Returns the names of the tags that would give the proxy of a token an identity or a role.
+    fn granting_tags(&self, claims: &DataplaneClaims) -> BTreeSet<String> {
+        let mut keys = BTreeSet::from(ZONE_PROXY_TAGS.map(str::to_owned));
+        let identities = self.catalog.list_in(Kind::MeshIdentity, &claims.mesh);
+        for identity in identities.iter().filter_map(|identity| identity.spec::<MeshIdentity>().ok()) {
+            keys.extend(deciding_labels(&identity, &Labels::new()));
+        }
+        let gateways = self.catalog.list_in(Kind::MeshGateway, &claims.mesh);
+        let is_served = |gateway: MeshGateway| gateway.workload() == Some(claims.workload.as_str());
+        if gateways.iter().any(|gateway| gateway.spec::<MeshGateway>().is_ok_and(is_served)) {
+            keys.insert(WORKLOAD.to_owned());
+        }
+        // A Pod's ServiceAccount is its workload.
+        if keys.iter().any(|key| key.starts_with(K8S_PREFIX)) {
+            keys.insert(WORKLOAD.to_owned());
+        }
+        keys
+    }
+
+    /// Requires permission for what a written Dataplane or MeshGateway gives to proxies, beyond what its stored version gives.
+    pub(crate) fn require_grants(&self, key: &ResourceKey, spec: &Value, labels: &Labels) -> Result<(), Error> {
+        let stored = self.catalog.get(key);
+        let may_issue = |tag: &str, value: &str| self.roles().0.iter().any(|role| role.grants_tag(key.mesh(), tag, value));
+        match key.kind() {
+            _ if self.is_admin() => {}
+            Kind::Dataplane => {
+                let is_same = stored.is_some_and(|stored| {
+                    *stored.spec.value() == *spec && [WORKLOAD, TUNNELS].iter().all(|key| stored.labels.get(*key) == labels.get(*key))
+                });
+                let (ingress, egress) = Dataplane::deserialize(spec).unwrap_or_default().zone_listeners();
+                for (tag, has_listener) in ZONE_PROXY_TAGS.into_iter().zip([ingress, egress]) {
+                    // A stored listener without its label is one that the proxy's token did not allow.
+                    let is_known = is_same && stored.is_some_and(|stored| stored.label(tag).is_some());
+                    if has_listener && !is_known && !may_issue(tag, "enabled") {
+                        self.require_admin(format!(
+                            "the Dataplane of an ingress or egress: a rule's dpToken must name the tag {tag}"
+                        ))?;
+                    }
+                }
+            }
+            Kind::MeshGateway => {
+                let (before, after) = (
+                    stored.and_then(|stored| stored.spec::<MeshGateway>().ok()),
+                    MeshGateway::deserialize(spec).ok(),
+                );
+                let known = before.as_ref().map(keys_of).unwrap_or_default();
+                for (secret, workload) in after.iter().flat_map(keys_of).filter(|pair| !known.contains(pair)) {
+                    let is_hidden = ResourceKey::new(Kind::Secret, key.mesh(), secret).is_ok_and(|secret| !self.may_read(&secret));
+                    if is_hidden && may_issue(WORKLOAD, workload) {
+                        self.require_admin(format!(
+                            "the Secret {secret}, which a token for workload {workload} would get: the role needs READ for it"
+                        ))?;
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,146 @@
+//! Decides which labels of a Dataplane its proxy's token vouches for, and reports the proxies that rely on other labels.
+//!
+//! A proxy on a machine writes its own labels, so they prove nothing. The zone writes those of a Pod's Dataplane.
+
+use ursa_diagnosis::{Finding, Verdict, listed};
+use ursa_model::{
+    Labels, ResourceKey,
+    kind::mesh::{TOKEN_BINDING, binds_labels},
+    labels::{DISPLAY_NAME, K8S_NAMESPACE, K8S_PREFIX, K8S_SERVICE_ACCOUNT, LISTENER_ZONE_EGRESS, LISTENER_ZONE_INGRESS, WORKLOAD},
+    relay::TUNNELS,
+};
+use ursa_pki::token::DataplaneClaims;
+use ursa_policy::identity::deciding_labels;
+use ursa_state::View;
+use ursa_zone_world::{
+    identity::{unbound_labels, uses_workload},
+    phase::{BY_PROXY, LIFECYCLE},
+    proxy::ProxyId,
+    world::{MeshWorld, World},
+};
+
+use super::{
+    auth::{self, Denied},
+    registrar::Registered,
+};
+
+/// Whether the tokens of a mesh must name each label that a SPIFFE ID depends on.
+pub(super) fn is_strict(view: &View, mesh: &str) -> bool {
+    ResourceKey::mesh_itself(mesh).is_ok_and(|key| view.get(&key).is_some_and(|mesh| binds_labels(&mesh.labels)))
+}
+
+fn is_written_by_proxy(labels: &Labels) -> bool {
+    labels.get(LIFECYCLE).is_some_and(|by| by == BY_PROXY)
+}
+
+/// Returns the keys and values of the labels that a token allows. Returns `None` if all labels count: for the token of a Pod with the
+/// Dataplane that the zone made for it, and for an ingress of the installation.
+pub(super) fn bound_labels(claims: &DataplaneClaims, labels: &Labels, in_pods: bool) -> Option<Vec<(String, String)>> {
+    if in_pods && !claims.name.is_empty() && (!is_written_by_proxy(labels) || auth::may_be_egress(claims)) {
+        return None;
+    }
+    let mut bound = vec![(WORKLOAD, claims.workload.as_str()), (DISPLAY_NAME, claims.name.as_str())];
+    if in_pods {
+        bound.push((K8S_SERVICE_ACCOUNT, claims.workload.as_str()));
+        bound.extend(claims.name.rsplit_once('.').map(|(_, namespace)| (K8S_NAMESPACE, namespace)));
+    }
+    bound.retain(|(_, value)| !value.is_empty());
+    for (key, values) in &claims.tags {
+        bound.extend(values.iter().map(|value| (key.as_str(), value.as_str())));
+    }
+    Some(bound.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+}
+
+/// Checks the token of a proxy that sends no Dataplane, and would inherit the role of the stored one. A lenient mesh trusts a Dataplane
+/// that a user wrote.
+pub(super) fn check_stored_role(view: &View, claims: &DataplaneClaims, stored: &Registered, in_pods: bool) -> Result<(), Denied> {
+    if !is_written_by_proxy(&stored.labels) && !is_strict(view, &stored.proxy.mesh) {
+        Ok(())
+    } else if stored.labels.contains_key(LISTENER_ZONE_EGRESS) && !auth::may_be_egress(claims) {
+        Err(Denied::NoZoneProxy(LISTENER_ZONE_EGRESS))
+    } else if stored.labels.contains_key(TUNNELS) && !auth::may_carry_tunnels(claims, in_pods) {
+        Err(Denied::NoZoneProxy(LISTENER_ZONE_INGRESS))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the connected proxies of a mesh whose tokens lack tags, each with the flags that add them.
+fn lacking(world: &World, mesh: &MeshWorld) -> Vec<String> {
+    let mut found = Vec::new();
+    for dataplane in mesh.dataplanes.values() {
+        let (name, labels) = (dataplane.resource.name(), &dataplane.resource.labels);
+        let stream = world.stream(&ProxyId::new(&mesh.mesh, name));
+        let Some(bound) = stream.and_then(|stream| stream.new.bound_labels.as_deref()) else {
+            continue;
+        };
+        let chosen = mesh.identities_of(dataplane).first().copied();
+        let mut tags = chosen.map_or_else(Vec::new, |chosen| unbound_labels(&chosen.spec, labels, Some(bound)));
+        for (label, tag) in [(LISTENER_ZONE_EGRESS, LISTENER_ZONE_EGRESS), (TUNNELS, LISTENER_ZONE_INGRESS)] {
+            if labels.contains_key(label) && !bound.iter().any(|(key, _)| key == tag) {
+                tags.push(format!("{tag}=enabled"));
+            }
+        }
+        if !tags.is_empty() {
+            let flags = format!("--tag {}", tags.join(" --tag ")).replace(&format!("--tag {WORKLOAD}="), "--workload ");
+            found.push(format!("{name} ({flags})"));
+        }
+    }
+    found
+}
+
+/// Whether an identity of the mesh reads a label that a proxy can set, and that a lenient mesh does not check.
+fn reads_free_labels(mesh: &MeshWorld) -> bool {
+    mesh.identities.iter().any(|identity| {
+        let is_checked = |key: &String| key.starts_with(K8S_PREFIX) || (key == WORKLOAD && uses_workload(&identity.spec));
+        !deciding_labels(&identity.spec, &Labels::new()).iter().all(is_checked)
+    })
+}
+
+/// Returns a finding for each mesh in which a proxy can become more than its token names, or in which a token names too little.
+pub fn findings(world: &World) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for mesh in world.meshes.values() {
+        let (name, proxies) = (&mesh.mesh, listed(lacking(world, mesh)));
+        let replace = format!("Give these proxies new tokens from `ursactl token dataplane`, and restart them: {proxies}");
+        if mesh.binds_labels && !proxies.is_empty() {
+            let message = format!("Proxies of mesh {name} get no new certificate and cannot reconnect: their tokens name too few labels");
+            found.push(Finding::new(Verdict::Failed, message, replace));
+        } else if !mesh.binds_labels && (!proxies.is_empty() || reads_free_labels(mesh)) {
+            let message = format!("A proxy of mesh {name} can get a SPIFFE ID or a role that its token does not name");
+            let first = if proxies.is_empty() {
+                String::new()
+            } else {
+                format!("{replace}. ")
+            };
+            let advice = format!("{first}When no zone lists such proxies, add the label `{TOKEN_BINDING}: strict` to the Mesh");
+            found.push(Finding::new(Verdict::Warning, message, advice));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_token_of_a_pod_vouches_only_for_the_dataplane_that_the_zone_made() {
+        let path = "/{{ .Namespace }}/{{ .ServiceAccount }}/{{ label \"app\" }}";
+        let identity = from_value(json!({"spiffeID": {"path": path}, "provider": {"type": "Bundled"}})).unwrap();
+        let unbound = |name: &str, lifecycle: &str| {
+            let labels = from_value(json!({K8S_NAMESPACE: "shop", K8S_SERVICE_ACCOUNT: "web", "app": "a", LIFECYCLE: lifecycle})).unwrap();
+            let claims = DataplaneClaims {
+                name: name.into(),
+                workload: "web".into(),
+                ..DataplaneClaims::default()
+            };
+            unbound_labels(&identity, &labels, bound_labels(&claims, &labels, true).as_deref()).join(" ")
+        };
+        assert_eq!(unbound("web-1.shop", ""), "");
+        assert_eq!(unbound("web-1.shop", BY_PROXY), "app=a");
+        assert_eq!(unbound("", ""), "app=a k8s.kuma.io/namespace=shop");
+    }
+}
