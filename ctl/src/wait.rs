@@ -20,6 +20,8 @@ pub(crate) enum Until {
     Proxies,
     /// Every connected zone has stored the change
     Zones,
+    /// Every proxy that the change may affect runs it, also one that is not connected now
+    All,
 }
 
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -48,6 +50,15 @@ pub(crate) fn duration(text: &str) -> std::result::Result<Duration, String> {
 }
 
 impl Wait {
+    /// Returns these flags with `--wait=all`, unless the user chose another wait. Use it for a change that takes access away.
+    #[allow(dead_code, reason = "not every build has a command that takes access away")]
+    pub(crate) fn or_all(&self) -> Self {
+        Self {
+            wait: self.wait.or(Some(Until::All)),
+            timeout: self.timeout,
+        }
+    }
+
     /// With `--wait`, waits for the revision that `change` has made.
     pub(crate) fn after(&self, client: &mut Client, change: &Answer) -> Result<()> {
         self.for_revision(client, &format!("revision={}&history={}&", change.revision, part(&change.history)))

@@ -46,6 +46,8 @@ pub struct Alarm {
 pub struct Description {
     /// The kind of problem: `Calls`, `Zone`, `Proxies`, `Node`, `Check`, `Rollback`, `Store`, `TooMany` or `Test`.
     pub topic: String,
+    /// The code of the finding, such as `calls-fail`. Empty in an alarm that a release before 0.6 has opened.
+    pub code: String,
     pub severity: Severity,
     pub summary: String,
     /// The cause. Empty if the summary says all that is known.

@@ -1,6 +1,9 @@
-//! The result of one check: a verdict, a message and advice.
+//! The result of one check: a verdict, a code, a subject, a message and advice.
 
 use serde::{Deserialize, Serialize};
+use ursa_model::{Kind, Resource, labels};
+
+use crate::Code;
 
 /// Maximum number of names in one message.
 const NAMES: usize = 5;
@@ -25,6 +28,79 @@ pub struct Finding {
     /// The action that the user should take. Empty if no action is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advice: String,
+    /// The kind of problem, such as `zone-offline`. A passing finding may have none, and releases before 0.6 send none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub code: String,
+    #[serde(default, skip_serializing_if = "Subject::is_empty")]
+    pub subject: Subject,
+}
+
+/// What a finding is about. A field is empty if the finding is not confined to one value of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "FindingSubject")]
+pub struct Subject {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub mesh: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub zone: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    /// A resource type, or a word such as `Node` or `Token`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub kind: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
+}
+
+impl Subject {
+    /// Names a resource. Every reader sees findings, so a resource that only administrators may read gets no name.
+    pub fn of(resource: &Resource) -> Self {
+        let kind = resource.kind();
+        Self {
+            mesh: if kind == Kind::Mesh { resource.name() } else { resource.mesh() }.to_owned(),
+            zone: resource.zone().unwrap_or_default().to_owned(),
+            namespace: resource.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
+            ..Self::named(
+                kind.name(),
+                if kind.descriptor().admin_only {
+                    ""
+                } else {
+                    resource.display_name()
+                },
+            )
+        }
+    }
+
+    pub fn named(kind: &str, name: &str) -> Self {
+        Self {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    pub fn mesh(name: &str) -> Self {
+        Self::default().in_mesh(name)
+    }
+
+    pub fn zone(name: &str) -> Self {
+        Self::default().in_zone(name)
+    }
+
+    pub fn in_mesh(mut self, mesh: &str) -> Self {
+        mesh.clone_into(&mut self.mesh);
+        self
+    }
+
+    pub fn in_zone(mut self, zone: &str) -> Self {
+        zone.clone_into(&mut self.zone);
+        self
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Finding {
@@ -33,7 +109,19 @@ impl Finding {
             verdict,
             message: message.into(),
             advice: advice.into(),
+            code: String::new(),
+            subject: Subject::default(),
         }
+    }
+
+    /// Sets the code. A finding without one gets the name of its check, which must then be in the table of [`Code`]s.
+    pub fn code(mut self, code: Code) -> Self {
+        code.name().clone_into(&mut self.code);
+        self
+    }
+
+    pub fn about(self, subject: Subject) -> Self {
+        Self { subject, ..self }
     }
 
     pub fn ok(message: impl Into<String>) -> Self {

@@ -10,6 +10,7 @@
 
 pub mod call_results;
 pub mod check;
+mod codes;
 pub mod connected;
 mod evidence;
 mod finding;
@@ -28,6 +29,7 @@ mod tests;
 pub mod touching;
 pub mod why;
 
+pub use codes::{Code, Sent};
 pub use evidence::{Evidence, LostProxy, caller};
-pub use finding::{Finding, Verdict, listed};
+pub use finding::{Finding, Subject, Verdict, listed};
 pub use objects::OBJECT_EVENTS;

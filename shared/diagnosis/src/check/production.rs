@@ -127,7 +127,10 @@ impl Report {
     pub fn add_production(&mut self, mut found: Vec<Finding>, zones: Option<&Survey<ZoneChecks>>) {
         let mut alike = BTreeMap::<_, Vec<&str>>::new();
         for zone in zones.iter().flat_map(|survey| &survey.zones) {
-            for Finding { verdict, message, advice } in &zone.production {
+            for Finding {
+                verdict, message, advice, ..
+            } in &zone.production
+            {
                 alike.entry((*verdict, message, advice)).or_default().push(&zone.zone);
             }
         }

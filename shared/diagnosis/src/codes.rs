@@ -1,0 +1,136 @@
+//! The table of the codes of findings: what each means, and whether it reaches the receivers of notifications.
+//!
+//! Users route and filter by these codes, so a code keeps its name. `docs/reference/findings.md` is generated from the table.
+
+use self::Sent::{Failures, Never, Warnings};
+
+/// Which findings with a code open an alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sent {
+    /// A failure is sent as critical. A warning is not sent.
+    Failures,
+    /// A failure is sent as critical, and a warning as a warning.
+    Warnings,
+    /// Nothing is sent, for this reason.
+    Never(&'static str),
+}
+
+const ADVICE: &str = "it can wait";
+const CHOSEN: &str = "a user chose it";
+const CLIENT: &str = "only `ursactl` sees it";
+const BY_CALLS: &str = "failing calls have their own alarm";
+
+macro_rules! codes {
+    ($($variant:ident $name:literal $sent:expr, $meaning:literal;)*) => {
+        /// The kind of problem that a finding or an alarm reports.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Code {
+            $(#[doc = $meaning] $variant,)*
+        }
+
+        impl Code {
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            const fn row(self) -> (&'static str, Sent, &'static str) {
+                match self {
+                    $(Self::$variant => ($name, $sent, $meaning),)*
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    // Calls
+    CallsFail "calls-fail" Failures, "Calls to a service fail";
+    CallsDenied "calls-denied" Failures, "The mesh denies calls that it allowed before";
+    CallsSlow "calls-slow" Warnings, "Calls to a service are much slower than usual";
+    Calls "calls" Never(BY_CALLS), "Some calls have failed, or a zone's calls are not known";
+    Handshakes "handshakes" Never(ADVICE), "Callers arrive without the mesh's TLS";
+
+    // Zones
+    ZoneOffline "zone-offline" Failures, "A zone is not connected";
+    IngressDown "ingress-down" Failures, "Other zones cannot call a zone";
+    Zones "zones" Never(CHOSEN), "A zone is disabled, or there is none";
+    HiddenZones "hidden-zones" Failures, "A hidden zone has no tunnel, or its relay cannot tell it apart";
+    ZoneChecks "zone-checks" Never("its open alarms stay open"), "A zone's own checks are not known";
+    Changes "changes" Never("it passes, or its cause is sent"), "A zone lacks the newest revision";
+    Recovery "recovery" Never(ADVICE), "A zone recovers its data, or could not recover all of it";
+    Deletions "deletions" Failures, "A deletion waits for your decision";
+
+    // Proxies
+    ProxiesCutOff "proxies-cut-off" Warnings, "No proxy of a zone reaches its control plane";
+    ProxiesOffline "proxies-offline" Warnings, "All instances of a workload are offline";
+    ProxiesBehind "proxies-behind" Warnings, "Proxies do not run their newest configuration";
+    InstanceOffline "instance-offline" Never(BY_CALLS), "An instance is offline, and its workload has others";
+    Connections "connections" Never(BY_CALLS), "Proxies work only in part, or their state is not known";
+    LostProxies "lost-proxies" Never(BY_CALLS), "A proxy died in the last hour";
+    Configuration "configuration" Never("it becomes `proxies-behind`"), "An Envoy refuses its configuration";
+    ProxiesRefused "proxies-refused" Never("anybody who reaches the port can cause it"), "A control plane has refused a proxy";
+    Versions "versions" Never(ADVICE), "Proxies are older than their control plane";
+    Addresses "addresses" Never(BY_CALLS), "A machine lacks the address of its Dataplane";
+    Collectors "collectors" Never(ADVICE), "Proxies cannot send spans, logs or metrics";
+
+    // Kubernetes
+    Kubernetes "kubernetes" Failures, "The API server does not answer, or Pods lack a working sidecar";
+    Webhooks "webhooks" Failures, "A cluster's admission webhooks are missing, or were restored";
+    Objects "objects" Failures, "An object is invalid or unreadable, or zone sync refuses it";
+
+    // Policies
+    Guards "guards" Failures, "A policy protects less than it says, or refuses everybody";
+    Authorization "authorization" Failures, "An authorization service refuses the proxy, so `failOpen` lets all pass";
+    PlainText "plain-text" Failures, "Calls without mutual TLS get past permissions";
+    SpiffeIds "spiffe-ids" Never(ADVICE), "Several workloads share an identity";
+    ReachableBackends "reachable-backends" Never(ADVICE), "A reachable backend matches no service";
+    Destinations "destinations" Never(ADVICE), "Sidecars of a large mesh hold all services";
+    Labels "labels" Never(ADVICE), "A label is unknown or misplaced";
+    Retries "retries" Never(ADVICE), "A mesh has an earlier default MeshRetry";
+    Limits "limits" Never(ADVICE), "A mesh has earlier default limits or timeouts";
+    Rewrites "rewrites" Never(ADVICE), "A resource is rewritten all the time";
+    Rollouts "rollouts" Never(ADVICE), "A rollout is paused";
+    Drains "drains" Never(CHOSEN), "A zone is drained";
+    RolledBack "rolled-back" Warnings, "A gate has rolled back a rollout or a drain";
+
+    // Certificates and tokens
+    Identities "identities" Failures, "A MeshIdentity cannot issue certificates";
+    Authorities "authorities" Warnings, "A CA of a trust domain expires soon";
+    Ca "ca" Warnings, "The CA of a control plane expires soon";
+    Certificate "certificate" Warnings, "The certificate of a node expires soon";
+    Tokens "tokens" Warnings, "A token expires soon, or a leaked key is accepted";
+    Token "token" Never(CLIENT), "Your own token expires soon";
+    TokenBinding "token-binding" Failures, "Tokens of proxies name too few labels";
+    ZoneSecrets "zone-secrets" Failures, "Zones share the key of proxy tokens, or a zone lacks it";
+    DisclosedSecrets "disclosed-secrets" Failures, "A zone has had a Secret that is not meant for it";
+
+    // Control planes
+    Leader "leader" Failures, "A control plane has no leader that commits";
+    Members "members" Warnings, "A node does not respond, or has a problem";
+    Nodes "nodes" Never(CLIENT), "An address of your context does not answer";
+    Store "store" Failures, "A global node cannot use its store";
+    Disk "disk" Warnings, "A disk or a store is full, or almost full";
+    RoundTrips "round-trips" Never(ADVICE), "Raft's timeouts do not suit the distance between the nodes";
+    Clocks "clocks" Never(ADVICE), "Two clocks differ";
+    Notifications "notifications" Warnings, "Notifications do not reach a receiver";
+    TooMany "too-many" Warnings, "There are more alarms than Ursa tracks";
+    Production "production" Never("it is checked only on request"), "A point of the production checklist is not met";
+}
+
+impl Code {
+    /// Returns the code with this name. A newer zone may send a name that this version lacks.
+    pub fn find(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|code| code.name() == name)
+    }
+
+    /// Returns the code as it appears in JSON and in labels.
+    pub const fn name(self) -> &'static str {
+        self.row().0
+    }
+
+    pub const fn sent(self) -> Sent {
+        self.row().1
+    }
+
+    pub const fn meaning(self) -> &'static str {
+        self.row().2
+    }
+}
