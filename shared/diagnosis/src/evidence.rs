@@ -5,7 +5,7 @@ use ursa_state::{
     Catalog,
     events::{Event, EventDetails},
 };
-use ursa_traffic::{Callee, Caller, Window, picture::Missing};
+use ursa_traffic::{Callee, Caller, Counts, Edge, Window, picture::Missing, verdict::Assessment};
 
 /// The input of the diagnosis.
 #[derive(Clone, Debug)]
@@ -109,6 +109,33 @@ impl Evidence {
             Some(mesh) => self.catalog.list_in(kind, mesh),
             None => self.catalog.list(kind),
         }
+    }
+
+    /// Judges the last minute's calls from other zones that went to `zone`.
+    pub fn calls_into(&self, zone: &str) -> Assessment {
+        let mut sum = Counts::default();
+        let flows = self.calls.iter().flat_map(|window| &window.flows);
+        for flow in flows.filter(|flow| flow.edge.from.zone != zone) {
+            match flow.counts.zones.get(zone) {
+                Some(tries) => sum.add_calls(&Counts {
+                    requests: tries.calls,
+                    status_5xx: tries.failed,
+                    ..Counts::default()
+                }),
+                None if flow.counts.zones.is_empty() && flow.edge.to.zone == zone => sum.add_calls(&flow.counts),
+                None => {}
+            }
+        }
+        Assessment::of_calls(&sum)
+    }
+
+    /// Judges the last minute's calls to all ports of a service.
+    pub fn calls_to(&self, mesh: &str, service: &Callee) -> Assessment {
+        let (mut sum, service) = (Counts::default(), service.without_port());
+        let is_own = |edge: &Edge| edge.mesh == mesh && edge.to.name == service.name && edge.to.without_port() == service;
+        let flows = self.calls.iter().flat_map(|window| &window.flows);
+        flows.filter(|flow| is_own(&flow.edge)).for_each(|flow| sum.add_calls(&flow.counts));
+        Assessment::of_calls(&sum)
     }
 
     /// Whether the tunnel of a hidden zone is down. A hidden zone is reachable only through its tunnel to a relay zone. The zone tests the

@@ -20,6 +20,16 @@ pub enum Verdict {
     Failed,
 }
 
+impl From<&ursa_traffic::verdict::Assessment> for Verdict {
+    fn from(assessment: &ursa_traffic::verdict::Assessment) -> Self {
+        match (assessment.is_good(), assessment.is_bad()) {
+            (true, _) => Self::Ok,
+            (_, true) => Self::Failed,
+            _ => Self::Unknown,
+        }
+    }
+}
+
 /// The result of a check, with advice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Finding {

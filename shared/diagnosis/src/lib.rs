@@ -33,3 +33,4 @@ pub use codes::{Code, Sent};
 pub use evidence::{Evidence, LostProxy, caller};
 pub use finding::{Finding, Subject, Verdict, listed};
 pub use objects::OBJECT_EVENTS;
+pub use ursa_traffic::verdict::{Assessment, Proof};

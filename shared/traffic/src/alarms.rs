@@ -58,6 +58,9 @@ pub struct Alarm {
     /// Seconds since the last bad call. Set only if the calls of all callers have recovered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovering: Option<u64>,
+    /// Set while no call shows whether the trouble is over, as in `no call since 14:02:11 UTC; the last 441 failed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown: Option<String>,
     /// The time of the last report with a failed or refused call, in seconds since 1970. `None` if that is not known.
     #[serde(skip)]
     pub last_bad: Option<u64>,
@@ -349,6 +352,7 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
         cause: best.first().cloned(),
         others: best.iter().skip(1).cloned().collect(),
         recovering,
+        unknown: None,
         last_bad: members
             .iter()
             .try_fold(0, |last, at| Some(edges[*at].last_bad?.max(last)))

@@ -9,6 +9,9 @@ use crate::report::OTHERS;
 /// The resource type of the callee that [`Callee::passthrough`] returns.
 const PASSTHROUGH_KIND: &str = "MeshPassthrough";
 
+/// The workload name that stands for all callers without a sidecar.
+pub const OUTSIDE: &str = "outside";
+
 /// Calls of one workload in one zone to one port of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Edge {
@@ -26,6 +29,22 @@ pub struct Caller {
     pub namespace: String,
     /// The value of the label `kuma.io/workload`.
     pub workload: String,
+}
+
+impl Caller {
+    /// The placeholder for all callers without a sidecar that call the services of this zone.
+    pub fn outside(zone: &str) -> Self {
+        Self {
+            zone: zone.to_owned(),
+            namespace: String::new(),
+            workload: OUTSIDE.to_owned(),
+        }
+    }
+
+    /// Whether this is [`Caller::outside`].
+    pub fn is_outside(&self) -> bool {
+        self.workload == OUTSIDE && self.namespace.is_empty()
+    }
 }
 
 /// Formats as `shop.prod`, without the zone.

@@ -28,6 +28,7 @@ pub mod reason;
 pub mod report;
 pub mod tap;
 pub mod timeline;
+pub mod verdict;
 
 pub use counts::Counts;
 pub use edge::{Callee, Caller, Edge};

@@ -121,6 +121,7 @@ mod tests {
             }),
             others: Vec::new(),
             recovering: None,
+            unknown: None,
             edges: Vec::new(),
             counts: ursa_traffic::Counts::default(),
         }

@@ -1,0 +1,99 @@
+//! The verdict that alarms, `check`, `why` and `--wait` share: good, bad or not known.
+//!
+//! Invariant: a good verdict carries its proof. The absence of bad news is [`Assessment::Unknown`].
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::counts::Counts;
+use crate::reason::Reason;
+
+/// How long an alarm stays open while no call shows whether it is over, in seconds.
+pub const UNKNOWN_SECONDS: u64 = 24 * 3600;
+
+/// Says whether something works.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(tag = "is", rename_all = "camelCase")]
+pub enum Assessment {
+    Good { proof: Proof },
+    Bad { reason: String },
+    Unknown { reason: String },
+}
+
+/// The evidence for a good [`Assessment`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum Proof {
+    /// This many calls have succeeded.
+    Calls(u64),
+    /// This many proxies have confirmed it.
+    Proxies(usize),
+    /// A user has accepted the present calls as usual.
+    Accepted,
+}
+
+impl Assessment {
+    /// Returns a good verdict, unless the proof has no call.
+    pub fn of(proof: Proof) -> Self {
+        match proof {
+            Proof::Calls(0) => Self::unknown("no call shows whether it works"),
+            proof => Self::Good { proof },
+        }
+    }
+
+    pub fn bad(reason: impl Into<String>) -> Self {
+        Self::Bad { reason: reason.into() }
+    }
+
+    pub fn unknown(reason: impl Into<String>) -> Self {
+        Self::Unknown { reason: reason.into() }
+    }
+
+    /// Judges calls without a baseline. They are bad if more than one in twenty has failed or was denied.
+    pub fn of_calls(counts: &Counts) -> Self {
+        let (calls, bad) = (counts.calls(), counts.failed().saturating_add(counts.calls_with(Reason::is_denial)));
+        match bad.saturating_mul(20) > calls {
+            true => Self::bad(format!("{bad} of {calls} calls failed or were denied")),
+            false => Self::of(Proof::Calls(calls.saturating_sub(bad))),
+        }
+    }
+
+    /// Combines the verdicts about two parts. The whole is good only if both are.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        match (self, other) {
+            (bad @ Self::Bad { .. }, _) | (_, bad @ Self::Bad { .. }) => bad,
+            (unknown @ Self::Unknown { .. }, _) | (_, unknown @ Self::Unknown { .. }) => unknown,
+            (Self::Good { proof: a }, Self::Good { proof: b }) => Self::of(match (a, b) {
+                (Proof::Calls(a), Proof::Calls(b)) => Proof::Calls(a.saturating_add(b)),
+                (Proof::Proxies(a), Proof::Proxies(b)) => Proof::Proxies(a.saturating_add(b)),
+                (_, Proof::Accepted) => b,
+                _ => a,
+            }),
+        }
+    }
+
+    pub fn is_good(&self) -> bool {
+        matches!(self, Self::Good { .. })
+    }
+
+    pub fn is_bad(&self) -> bool {
+        matches!(self, Self::Bad { .. })
+    }
+}
+
+/// Formats the proof or the reason as a clause, such as `325 calls succeeded`.
+impl fmt::Display for Assessment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bad { reason } | Self::Unknown { reason } => f.write_str(reason),
+            Self::Good { proof } => match proof {
+                Proof::Calls(1) => f.write_str("1 call succeeded"),
+                Proof::Calls(calls) => write!(f, "{calls} calls succeeded"),
+                Proof::Proxies(1) => f.write_str("1 proxy confirmed it"),
+                Proof::Proxies(proxies) => write!(f, "{proxies} proxies confirmed it"),
+                Proof::Accepted => f.write_str("a user has accepted these calls as usual"),
+            },
+        }
+    }
+}
