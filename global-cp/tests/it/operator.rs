@@ -46,7 +46,7 @@ fn lacking(n: u8, seen: &Value, metrics: &str) -> Vec<String> {
             lacks.push(what);
         }
     };
-    check("feature level".into(), seen["featureLevel"] == json!(1));
+    check("feature level".into(), seen["featureLevel"] == json!(3));
     check("certificate".into(), seen["certificateEnds"].as_i64() > Some(1_700_000_000));
     // The first label of each series is the zone, as in Kuma.
     check(

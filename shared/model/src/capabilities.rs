@@ -82,9 +82,14 @@ impl Capability {
         matches!(self.part, Part::Field(_, Some(_))) && self.since.level() > Release::V0_1.level()
     }
 
-    /// Whether only zones act on the part. A global control plane of any release stores a label, and passes it on unchanged.
+    /// Whether only zones act on the part. A global control plane of any release stores such a label, and passes it on unchanged.
     pub fn is_only_for_zones(&self) -> bool {
-        matches!(self.part, Part::Label(..))
+        matches!(self.part, Part::Label(..)) && !self.is_only_for_the_global()
+    }
+
+    /// Whether only the global control plane acts on the part. The labels of a secret decide which zones it is sent to.
+    pub fn is_only_for_the_global(&self) -> bool {
+        matches!((self.kind, self.part), (Kind::Secret | Kind::GlobalSecret, Part::Label(..)))
     }
 }
 

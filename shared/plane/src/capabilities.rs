@@ -11,11 +11,17 @@ use ursa_store::Store;
 
 /// Returns what a control plane of this role would misread, if its program knows only this feature level.
 fn above(level: u32, role: Role) -> impl Iterator<Item = &'static Capability> {
-    unknown_to(Release::of_level(level)).filter(move |capability| role == Role::Zone || !capability.is_only_for_zones())
+    unknown_to(Release::of_level(level)).filter(move |capability| match role {
+        Role::Global => !capability.is_only_for_zones(),
+        Role::Zone => !capability.is_only_for_the_global(),
+    })
 }
 
 fn is_used(capability: &Capability, resource: &Resource) -> bool {
-    capability.is_used(&resource.labels, &resource.spec.value())
+    match capability.part {
+        Part::Field(..) => capability.is_used(&resource.labels, &resource.spec.value()),
+        Part::Kind | Part::Label(..) => capability.is_used(&resource.labels, &serde_json::Value::Null),
+    }
 }
 
 /// Returns the function that finds the feature level which the stored resources of a control plane need.
@@ -128,6 +134,37 @@ mod tests {
         );
         assert!(above(1, Role::Global).all(|capability| !capability.is_only_for_zones()));
         assert_eq!(above(Release::CURRENT.level(), Role::Zone).count(), 0);
+    }
+
+    #[test]
+    fn a_label_raises_the_level_of_the_control_plane_that_obeys_it() {
+        for (kind, mesh, label, value, levels) in [
+            (Kind::Secret, "m", "ursa.io/zones", "east", [3, 1]),
+            (Kind::Secret, "m", "ursa.io/zones", "*", [1, 1]),
+            (Kind::GlobalSecret, "", "ursa.io/zones", "east", [3, 1]),
+            (Kind::Secret, "m", "ursa.io/private-key", "global-only", [3, 1]),
+            (Kind::Secret, "m", "ursa.io/private-key", "shared-with-all-zones", [1, 1]),
+            (Kind::Mesh, "", "ursa.io/token-binding", "strict", [1, 3]),
+        ] {
+            let put = |kind, mesh, name, labels| {
+                Op::Put(Put {
+                    key: ursa_model::ResourceKey::new(kind, mesh, name).unwrap(),
+                    labels,
+                    spec: serde_json::json!({}),
+                    status: None,
+                    owner: None,
+                    expect: ursa_state::Expect::Any,
+                })
+            };
+            let labels = Labels::from_iter([(label.to_owned(), value.to_owned())]);
+            let ops = vec![put(Kind::Mesh, "", "m", Labels::new()), put(kind, mesh, "a", labels)];
+            let (view, _) = ursa_state::State::default().view().preview(ops).unwrap();
+            assert_eq!(
+                [Role::Global, Role::Zone].map(|role| needed_level(role)(&view)),
+                levels,
+                "{label}: {value}"
+            );
+        }
     }
 
     #[test]

@@ -372,14 +372,14 @@ mod tests {
         let me = Identity {
             zone: "east".into(),
             instance: "east-1".into(),
-            version: "0.1.0".into(),
+            version: format!("3.0.0-preview.ursa.{}.0", Release::CURRENT),
             config: "{}".into(),
         };
         let peer = Peer::of(Some(&me.full_node()));
         assert_eq!(peer.features, Features::OURS_IN_NODE);
         assert_eq!(
             (peer.version[0].as_str(), peer.config.as_str(), peer.instance.as_str()),
-            ("0.1.0", "{}", "east-1")
+            (me.version.as_str(), "{}", "east-1")
         );
         assert_eq!(peer.line(), ReleaseLine::OURS);
         assert_eq!(Peer::of(Some(&me.bare_node())), Peer::default());

@@ -58,12 +58,12 @@ pub struct Key {
     /// The key. A `*` stands for any text.
     pub name: &'static str,
     pub form: Form,
-    /// What can have the key: kinds of Ursa or Kubernetes, every `policy`, or every `resource`.
+    /// The objects that can have the key: kinds of Ursa or Kubernetes, every `policy`, or every `resource`.
     pub on: Vec<&'static str>,
     /// The valid values. Empty if they cannot be listed.
     pub values: Vec<&'static str>,
     pub writer: Writer,
-    /// The first release that knows the key, or `next`.
+    /// The first release that knows the key.
     pub since: &'static str,
     pub rules: Vec<Rule>,
     pub meaning: &'static str,
@@ -159,7 +159,7 @@ pub fn is_reserved(key: &str) -> bool {
     subdomains.any(|subdomain| subdomain.is_empty() || subdomain.ends_with('.'))
 }
 
-/// What a [`Mistake`] means for a write.
+/// The effect of a [`Mistake`] on a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// The key is unknown or misplaced, and resembles no key of this kind. A write gets a warning.
