@@ -11,7 +11,7 @@
 #         198.18.3N.0/24    its Pods
 #
 # With DUAL_STACK=1, the private range fd75:7273:6100::/48 (RFC 4193) adds ::1N and ::2N for the nodes, :1N::/64 and :3N::/64 for their Pods, and
-# :4N::/112 for the Services.
+# :4N::/112 for the Services, and :2N::/64 for the load balancers of Gateways.
 #
 # 198.18.0.0/15 is set aside for tests (RFC 2544). Nothing is routed between these namespaces and the machine's own
 # network, so no packet can leave the machine; up.sh also makes the ranges unreachable in the machine's own routing.
@@ -57,6 +57,24 @@ cluster() {
   SERVER_IP=198.18.0.1$number NODE_MAC=02:00:00:00:00:$host
   API_IP=${SERVICE_CIDR%0/20}1 DNS_IP=${SERVICE_CIDR%0/20}10
 }
+
+# The traits of an awkward cluster. AWKWARD names some of them, or is 1 for all.
+TRAITS="ipv6 volumes restricted webhook firewall"
+# awkward TRAIT...: whether AWKWARD has one of these traits.
+awkward() {
+  local trait
+  for trait; do [[ ${AWKWARD:-} != 1 && " ${AWKWARD:-} " != *" $trait "* ]] || return 0; done
+  return 1
+}
+
+# read_options: sets the options that the cluster was started with, and the addresses that depend on them.
+read_options() {
+  source "$CLUSTER_STATE/options"
+  if awkward ipv6; then API_IP=${SERVICE_CIDR6%/*}1 DNS_IP=${SERVICE_CIDR6%/*}a; fi
+}
+
+# families IPV4 IPV6: prints those that the cluster has, in its order, with a comma between them.
+families() { if awkward ipv6; then echo "$2,$1"; else echo "$1${DUAL_STACK:+,$2}"; fi; }
 
 # attach NAMESPACE LINK ADDRESS: makes a network namespace with a place in the network lan.
 attach() {

@@ -8,7 +8,8 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 cluster "$1"
 PKI=$CLUSTER_STATE/pki CONF=$STATE/conf
-source "$CLUSTER_STATE/options"
+read_options
+NODE_IPS=$(families "$NODE_IP" "$NODE_IP6")
 SERVERS=$BIN
 [ ! "$KUBERNETES" ] || SERVERS=$OLDER_BIN
 
@@ -110,7 +111,7 @@ keep() {
 
 node_agents() {
   keep kubelet "$SERVERS/kubelet" --config "$CONF/kubelet.yaml" --kubeconfig "$CONF/kubelet.kubeconfig" \
-    --hostname-override "$NAME" --node-ip "$NODE_IP${DUAL_STACK:+,$NODE_IP6}"
+    --hostname-override "$NAME" --node-ip "$NODE_IPS"
   keep kube-proxy "$SERVERS/kube-proxy" --config "$CONF/kube-proxy.yaml"
 }
 
@@ -127,8 +128,19 @@ keep etcd "$BIN/etcd" --name "$NAME" --data-dir "$STATE/etcd" --unsafe-no-fsync 
   --listen-peer-urls http://127.0.0.1:2380 --initial-advertise-peer-urls http://127.0.0.1:2380 \
   --initial-cluster "$NAME=http://127.0.0.1:2380"
 
-keep kube-apiserver "$SERVERS/kube-apiserver" --etcd-servers http://127.0.0.1:2379 \
-  --advertise-address "$NODE_IP" --service-cluster-ip-range "$SERVICE_CIDR${DUAL_STACK:+,$SERVICE_CIDR6}" --allow-privileged \
+api_server=("$SERVERS/kube-apiserver")
+if awkward restricted; then api_server+=(--admission-control-config-file "$HERE/awkward/pod-security.yaml"); fi
+if awkward firewall; then
+  nft -f "$HERE/awkward/firewall.nft"
+  api_server=(setpriv --regid 6443 --clear-groups "${api_server[@]}")
+fi
+if awkward restricted webhook; then
+  # The added init container calls the API server without TLS. Any response proves that it has a network.
+  hosts=$(families "$API_IP" "[$API_IP]")
+  keep webhooks "$HERE/awkward/webhooks.py" "$PKI/apiserver.crt" "$PKI/apiserver.key" "http://${hosts%,*}:443"
+fi
+keep kube-apiserver "${api_server[@]}" --etcd-servers http://127.0.0.1:2379 \
+  --advertise-address "${NODE_IPS%,*}" --service-cluster-ip-range "$(families "$SERVICE_CIDR" "$SERVICE_CIDR6")" --allow-privileged \
   --authorization-mode Node,RBAC --client-ca-file "$PKI/ca.crt" \
   --tls-cert-file "$PKI/apiserver.crt" --tls-private-key-file "$PKI/apiserver.key" \
   --kubelet-client-certificate "$PKI/admin.crt" --kubelet-client-key "$PKI/admin.key" \
@@ -151,14 +163,38 @@ node_agents
 # What a cloud does: a Service of type LoadBalancer gets an address, here the node's own (kube-proxy does the rest). That of a Gateway gets one
 # of its own.
 load_balancers() {
-  local given=0 address
-  "$BIN/kubectl" get services -A --watch -o go-template='{{if eq .spec.type "LoadBalancer"}}{{if not .status.loadBalancer.ingress}}{{.metadata.namespace}} {{.metadata.name}} {{with .spec.selector}}{{with index . "ursa.io/gateway"}}{{.}}{{end}}{{end}}{{"\n"}}{{end}}{{end}}' |
-    while read -r space service gateway; do
-      address=$NODE_IP
-      [ -z "$gateway" ] || address=198.18.2$N.$((given++ % 250 + 1))
+  local given=0 address prefix
+  "$BIN/kubectl" get services -A --watch -o go-template='{{if eq .spec.type "LoadBalancer"}}{{if not .status.loadBalancer.ingress}}{{.metadata.namespace}} {{.metadata.name}} {{index .spec.ipFamilies 0}} {{with .spec.selector}}{{with index . "ursa.io/gateway"}}{{.}}{{end}}{{end}}{{"\n"}}{{end}}{{end}}' |
+    while read -r space service family gateway; do
+      address=$NODE_IP prefix=198.18.2$N.
+      [ "$family" = IPv4 ] || address=$NODE_IP6 prefix=$PREFIX6:2$N::
+      [ -z "$gateway" ] || address=$prefix$((given++ % 250 + 1))
       "$BIN/kubectl" patch service -n "$space" "$service" --subresource status \
         -p "{\"status\":{\"loadBalancer\":{\"ingress\":[{\"ip\":\"$address\"}]}}}"
     done
 }
 keep load-balancers load_balancers
+
+# Provides volumes of the type `local`. Like a cloud's disks, and unlike hostPath, they obey fsGroup. Kubernetes annotates a claim when its volume is due.
+local_volumes() {
+  "$BIN/kubectl" get pvc -A --watch --no-headers \
+    -o 'custom-columns=:.metadata.namespace,:.metadata.name,:.metadata.uid,:.spec.resources.requests.storage,:.metadata.annotations.volume\.kubernetes\.io/storage-provisioner' |
+    while read -r space claim uid size provisioner; do
+      [[ $provisioner == test-bed/local && ! -e /tmp/hostpath_pv/$uid ]] || continue
+      mkdir "/tmp/hostpath_pv/$uid"
+      "$BIN/kubectl" create -f - <<YAML || rmdir "/tmp/hostpath_pv/$uid"
+apiVersion: v1
+kind: PersistentVolume
+metadata: { name: pvc-$uid }
+spec:
+  storageClassName: host-path
+  accessModes: [ReadWriteOnce]
+  capacity: { storage: $size }
+  claimRef: { namespace: $space, name: $claim, uid: $uid }
+  local: { path: /tmp/hostpath_pv/$uid }
+  nodeAffinity: { required: { nodeSelectorTerms: [{ matchExpressions: [{ key: kubernetes.io/hostname, operator: Exists }] }] } }
+YAML
+    done
+}
+if awkward volumes restricted; then keep volumes local_volumes; fi
 wait

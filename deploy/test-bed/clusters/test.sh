@@ -72,7 +72,10 @@ done
 for import in "${imports[@]}"; do wait "$import"; done
 
 export IMAGE=localhost/ursa:test SIDECAR=localhost/ursa-proxy:test SHELL_IMAGE=localhost/probe:1
-export VALUES="--set storage.initOwner=true"
+export VALUES="--set storage.initOwner=true" ZONE_VALUES=${ZONE_VALUES:-}
+if awkward volumes restricted; then VALUES=; fi
+if awkward restricted; then ZONE_VALUES="--set cni.enabled=true $ZONE_VALUES"; fi
+if awkward firewall; then ZONE_VALUES="--set controlPlane.webhooks.port=10250 $ZONE_VALUES"; fi
 global() { "$HERE/in.sh" 2 "$charts/check.sh" "$programs/chaos" "$out/global"; }
 docs() { "$HERE/in.sh" 2 "$charts/check-docs.sh" "$out/docs"; }
 zone() {

@@ -6,6 +6,7 @@
 #   up.sh Nb          starts the second node of cluster N again, after `down.sh Nb`
 #
 # Options: DUAL_STACK=1 adds IPv6. KUBERNETES=1.30 runs the version that older.sh has installed. NODES=2 adds a second node.
+#        AWKWARD=1 imitates other platforms, and AWKWARD="ipv6 firewall" only some of their traits: see README.md.
 # In:    root, what build.sh made, containerd, runc and the CNI plugins of Debian.
 # Out:   $TOP/state/cN/conf/admin.kubeconfig, for kubectl and helm; the address in it is reached from `in.sh lan` and `in.sh N`.
 # Note:  a cluster starts empty each time. MEMORY=4G and WAIT=300 (seconds) are its limits.
@@ -26,9 +27,14 @@ done
 [ ! "${KUBERNETES:-}" ] || [ -x "$OLDER_BIN/kubelet" ] || die "Kubernetes $OLDER is missing: run older.sh"
 [ "${DUAL_STACK:-}" != 0 ] || DUAL_STACK=
 [ "${NODES:-}" != 1 ] || NODES=
+for trait in ${AWKWARD:-}; do
+  [[ $AWKWARD == [01] || " $TRAITS " == *" $trait "* ]] || die "AWKWARD is 0, 1 or some of '$TRAITS', not '$AWKWARD'"
+done
+AWKWARD=$(for trait in $TRAITS; do if awkward "$trait"; then echo "$trait"; fi; done | xargs)
+if awkward ipv6; then DUAL_STACK=1; fi
 # A cluster keeps its options in a file, which node.sh and a later `up.sh Nb` read.
-options="DUAL_STACK=${DUAL_STACK:-} KUBERNETES=${KUBERNETES:-} NODES=${NODES:-}"
-has_options=${DUAL_STACK:-}${KUBERNETES:-}${NODES:-}
+options="DUAL_STACK=${DUAL_STACK:-} KUBERNETES=${KUBERNETES:-} NODES=${NODES:-} AWKWARD='$AWKWARD'"
+has_options=${DUAL_STACK:-}${KUBERNETES:-}${NODES:-}$AWKWARD
 
 # The world outside the clusters: a bridge in a namespace that leads nowhere else.
 lan() {
@@ -52,6 +58,7 @@ network() {
   ip -n "$LAN_NS" addr replace "$LAN_IP6/64" dev lan nodad
   ip -n "$NS" addr add "$NODE_IP6/64" dev eth0 nodad
   ip -n "$NS" route add default via "$LAN_IP6"
+  [ "$SECOND" ] || ip -n "$LAN_NS" route replace "$PREFIX6:2$N::/64" via "$NODE_IP6"
 }
 
 # certificate NAME SUBJECT [OTHER NAMES]: signed by the cluster's CA.
@@ -125,7 +132,7 @@ authorization: { mode: Webhook }
 containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
 cgroupDriver: cgroupfs
 clusterDomain: cluster.local
-clusterDNS: [$DNS_IP]
+clusterDNS: ["$DNS_IP"]
 resolvConf: ""                      # Pods without the cluster's DNS have none
 makeIPTablesUtilChains: false
 evictionHard: { memory.available: 50Mi }
@@ -139,7 +146,7 @@ kind: KubeProxyConfiguration
 mode: $proxy_mode
 clientConnection: { kubeconfig: $CLUSTER_STATE/conf/kube-proxy.kubeconfig }
 hostnameOverride: $NAME
-clusterCIDR: $POD_CIDR${DUAL_STACK:+,$POD_CIDR6}
+clusterCIDR: $(families "$POD_CIDR" "$POD_CIDR6")
 conntrack: { maxPerCore: 0, min: 0 }   # they are the whole machine's
 YAML
 }
@@ -183,7 +190,7 @@ start() {
   [ "$SECOND" ] || lan                       # which may have gone with it
   mkdir -p "$STATE"
   [ "$SECOND" ] || echo "$options" >"$STATE/options"
-  source "$CLUSTER_STATE/options"
+  read_options
   network
   configure
   cgroups >"$STATE/cgroups"
@@ -199,6 +206,17 @@ start() {
 }
 
 kubectl() { "$HERE/in.sh" "$N" kubectl "$@"; }
+
+# Prints the objects that a new cluster gets.
+manifests() {
+  local trait provisioner=kubernetes.io/host-path binding=Immediate
+  if awkward volumes restricted; then provisioner=test-bed/local; fi
+  if awkward volumes; then binding=WaitForFirstConsumer; fi
+  sed "s/DNS_IP/$DNS_IP/; s|PROVISIONER|$provisioner|; s/BINDING/$binding/" "$HERE"/manifests/*.yaml
+  for trait in restricted webhook; do
+    if awkward "$trait"; then echo --- && sed "s|CA_BUNDLE|$(base64 -w0 "$STATE/pki/ca.crt")|" "$HERE/awkward/$trait.yaml"; fi
+  done
+}
 
 # until_ok WHAT COMMAND...: tries until it succeeds or WAIT seconds have passed since the script's start.
 until_ok() {
@@ -230,12 +248,13 @@ for n in "${@:-1}"; do
 done
 for n in "${began[@]}"; do
   cluster "$n"
+  read_options
   until_ok "containerd" "$HERE/in.sh" "$N" ctr version
   for image in "$IMAGES"/*.tar; do
     "$HERE/in.sh" "$N" ctr -n k8s.io images import "$image" >/dev/null
   done
   until_ok "API server" kubectl get --raw /readyz
-  [ "$SECOND" ] || sed "s/DNS_IP/$DNS_IP/" "$HERE"/manifests/*.yaml | kubectl apply -f - >"$STATE/log/manifests.log"
+  [ "$SECOND" ] || manifests | kubectl apply -f - >"$STATE/log/manifests.log"
   until_ok "node" kubectl wait --for condition=Ready "node/$NAME" --timeout 10s
   until_ok "DNS" kubectl wait --for condition=Available deployment/coredns -n kube-system --timeout 10s
   # The second node comes last, so that the cluster's only DNS Pod runs on the first.

@@ -1,0 +1,10 @@
+# For the API server: the level of namespaces that have no label of their own.
+apiVersion: apiserver.config.k8s.io/v1
+kind: AdmissionConfiguration
+plugins:
+  - name: PodSecurity
+    configuration:
+      apiVersion: pod-security.admission.config.k8s.io/v1
+      kind: PodSecurityConfiguration
+      defaults: { enforce: restricted }
+      exemptions: { namespaces: [kube-system] }
