@@ -23,10 +23,11 @@ storage:
 
 # Where zones connect to.
 kds:
-  address: ""                   # host:port, if not that of the load balancer
+  address: ""                   # host:port, if not that of the load balancer; the nodes' certificates get this host
+  # The Service also takes nodePort, labels, loadBalancerClass, loadBalancerIP, externalTrafficPolicy, ipFamilyPolicy, ipFamilies, and `spec` for any other field.
   service: { type: LoadBalancer, port: 5685, annotations: {}, loadBalancerSourceRanges: [] }  # another port, such as 443, comes beside 5685
 
-# REST API, for kumactl and administrators.
+# REST API, for kumactl and administrators. Its Service takes the same values.
 api:
   service: { type: ClusterIP, port: 5682, annotations: {}, loadBalancerSourceRanges: [] }  # another port, such as 443, comes beside 5682
 
@@ -37,7 +38,7 @@ tls:
 encryption:
   existingSecret: ""            # the key-encryption key, in `key`; otherwise it lies beside the data
 
-# Backups by a CronJob: docs/operate/backup.md.
+# Backups by a CronJob, and a first one at once: docs/operate/backup.md.
 backup:
   schedule: ""                  # as of cron, in UTC: "17 3 * * *"; without it there are none
   recipients: []                # who can open them: what `global-cp backup keys` prints
@@ -65,8 +66,15 @@ extraVolumes: []                # volumes of the Pods, such as the CA of an Open
 extraVolumeMounts: []
 serviceAccount: { annotations: {} }
 
+commonLabels: {}                # labels of all Pods and other objects, except the nodes' volumes
+
+# For the Pods of the nodes and the backups. For the backups alone, set the same values under `backup`, except podSecurity.
+podLabels: {}
+podAnnotations: {}              # not for the backups
 podSecurity: {}                 # put over the Pod's securityContext
-podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+affinity: {}                    # put over the default, which prefers different nodes and availability zones
+topologySpreadConstraints: []   # without a labelSelector, a constraint counts the Pods of the same kind
 priorityClassName: ""
+podTemplate: {}                 # changes any other field, not for the backups: docs/reference/kubernetes.md

@@ -14,6 +14,11 @@ controlPlane:
   extraEnv: []                  # variables of its container
   extraVolumes: []              # volumes of its Pods, such as the CA of a Vault
   extraVolumeMounts: []
+  webhooks:
+    port: 5443                  # where the API server calls the Pods; firewalls usually leave 10250 open: docs/reference/platforms.md
+    requireSidecars: true       # the API server refuses a Pod of the mesh that got no sidecar, as before the control plane's first start
+  hostNetwork: false            # for API servers that reach no Pod's address. Each Pod then needs its own node, and listens on that node's addresses
+  service: { labels: {}, annotations: {}, spec: {} }
   serviceAccount: { annotations: {} }
 
 # The sidecars that Pods get.
@@ -53,7 +58,7 @@ scaleFromZero:
 
 # `ursactl upgrade proxies` restarts the workloads whose sidecars are outdated: docs/operate/upgrade-proxies.md.
 restartWorkloads:
-  enabled: false                # the control plane may change Deployments, StatefulSets and DaemonSets, in all namespaces
+  enabled: false                # the control plane may change workloads, and create and delete Pods, in all namespaces
 
 # The way into this cluster for other zones, and out of it to servers that are not in the mesh.
 ingress:
@@ -61,6 +66,7 @@ ingress:
   replicas: 2                   # spread over nodes and availability zones, with a disruption budget
   address: ""                   # host:port for other zones, if not that of the load balancer
   relay: ""                     # hides this zone: the zone that relays calls to it, instead of a load balancer; docs/guides/hide-a-zone.md
+  # The Service also takes nodePort, labels, loadBalancerClass, loadBalancerIP, externalTrafficPolicy, ipFamilyPolicy, ipFamilies, and `spec` for any other field.
   service: { type: LoadBalancer, port: 10001, annotations: {}, loadBalancerSourceRanges: [] }
   serviceAccount: { annotations: {} }
   resources:
@@ -104,7 +110,7 @@ image:
   repository: localhost/ursa    # as `make images` names it
   tag: ""                       # the chart's appVersion
   pullPolicy: IfNotPresent
-  pullSecrets: []
+  pullSecrets: []               # [{ name: registry }]; Pods with sidecars get them too, so their namespaces need these Secrets
 
 # An HTTP proxy for connections that leave the cluster: docs/operate/across-clouds.md.
 proxy:
@@ -112,8 +118,15 @@ proxy:
   none: []                      # NO_PROXY, besides the cluster's Services
   existingSecret: ""            # instead of `https`, if it has a password: a Secret with the key HTTPS_PROXY
 
-podSecurity: {}                 # put over the Pod's securityContext
+commonLabels: {}                # labels of all Pods and other objects, except CRDs
+
+# For the Pods of the control plane and the ingresses; the CNI agents get only podLabels. For one kind of Pod, set the same values under controlPlane,
+# ingress or cni. There, `podTemplate` changes any other field: docs/reference/kubernetes.md.
+podLabels: {}
 podAnnotations: {}
-nodeSelector: {}                # this and the next two apply to the control plane and the ingresses
+podSecurity: {}                 # put over the Pod's securityContext
+nodeSelector: {}
 tolerations: []
+affinity: {}                    # put over the default, which prefers different nodes and availability zones
+topologySpreadConstraints: []   # without a labelSelector, a constraint counts the Pods of the same kind
 priorityClassName: ""

@@ -179,7 +179,7 @@ mod tests {
             .replace("(printf \"%s-", "(ursa-");
         let place = pod(0);
         for wanted in [
-            format!("name: {}-nodes\n", place.set()),
+            format!("({}-nodes\" .Release.Name)", place.set()),
             format!("serviceName: {}-nodes\n", place.set()),
             format!("resourceNames: [{}, {}] }}", place.set(), place.zone_sync_service()),
             format!("({}\" .Release.Name)", place.group_secret()),

@@ -24,10 +24,11 @@ async fn the_charts_make_monitors_alerts_and_dashboards() {
 #[tokio::test]
 #[ignore = "needs helm: make test-kubernetes"]
 async fn the_zone_takes_one_address_of_the_global_or_several() {
-    for (value, list) in [("a:1", r#""[\"a:1\"]""#), ("{a:1,b:2}", r#""[\"a:1\",\"b:2\"]""#)] {
+    for (value, list) in [("a:1", r#"["a:1"]"#), ("{a:1,b:2}", r#"["a:1","b:2"]"#)] {
         let values = format!("--set controlPlane.zone=east,controlPlane.kdsGlobalAddress={value}");
         let objects = template("charts/ursa-zone", &values).await;
-        assert!(objects.contains(&format!("name: URSA_GLOBAL__ADDRESSES, value: {list}")), "{value}");
+        let words = Vec::from_iter(objects.split_whitespace()).join(" ");
+        assert!(words.contains(&format!("name: URSA_GLOBAL__ADDRESSES value: '{list}'")), "{value}");
     }
 }
 

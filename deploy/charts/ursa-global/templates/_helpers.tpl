@@ -6,13 +6,6 @@ app.kubernetes.io/name: ursa-global
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
-{{- define "labels" -}}
-{{ include "selector" . }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
-{{- end -}}
-
 {{- /* The settings that are the same for all nodes. They do not contain the number of replicas, so that scaling restarts nobody. */ -}}
 {{- define "settings" -}}
 {{- $settings := deepCopy .Values.config -}}
@@ -64,48 +57,32 @@ resources: { requests: { cpu: 10m, memory: 32Mi }, limits: { memory: 256Mi } }
 {{- end }}
 {{- end -}}
 
-{{- /* Where a Pod runs, and as whom. */ -}}
-{{- define "placement" -}}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .Values.priorityClassName }}
-priorityClassName: {{ . }}
-{{- end }}
-{{- with .Values.nodeSelector }}
-nodeSelector: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .Values.tolerations }}
-tolerations: {{- toYaml . | nindent 2 }}
-{{- end }}
-securityContext: {{- include "security" . | nindent 2 }}
-{{- end -}}
-
+{{- /* The Pods' securityContext. On OpenShift, an installation that runs with these IDs keeps them, because its files belong to them. */ -}}
 {{- define "security" -}}
-{{- $security := dict "runAsUser" 5679 "runAsGroup" 5679 "fsGroup" 5679 "fsGroupChangePolicy" "OnRootMismatch" "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") -}}
-{{- range $key, $value := .Values.podSecurity }}{{ $_ := set $security $key $value }}{{ end -}}
-{{- toYaml $security -}}
+{{- $ids := dict "runAsUser" 5679 "runAsGroup" 5679 "fsGroup" 5679 -}}
+{{- $security := include "ursa.security" (list . $ids) | fromJson -}}
+{{- if not $security.runAsUser -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "set" .) | dig "spec" "template" "spec" "securityContext" (dict) -}}
+{{- range $key, $id := $ids -}}
+{{- if or $.Values.storage.initOwner (eq (get $installed $key | int) $id) }}{{ $_ := set $security $key $id }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- set $security "fsGroupChangePolicy" "OnRootMismatch" | toJson -}}
 {{- end -}}
 
-{{- /* Of a container that gives a volume to the user of the others. */ -}}
+{{- /* The flags that add names to the nodes' certificates, as items of a list. Zones check the host of kds.address. */ -}}
+{{- define "names" -}}
+{{- $host := regexReplaceAll "^[a-z]+://|:[0-9]+$" (default "" .Values.kds.address) "" | trimAll "[]" -}}
+{{- range append (default list .Values.tls.names) $host | compact | uniq }}
+- {{ printf "--also-named=%s" . | quote }}
+{{- end }}
+{{- end -}}
+
+{{- /* The fields of a container that gives a volume to the user of the other containers. */ -}}
 {{- define "own" -}}
 {{- $volume := index . 1 }}{{ $path := index . 2 }}{{ with index . 0 -}}
-args: [kubernetes, own, {{ $path }}, --user, {{ (include "security" . | fromYaml).runAsUser | quote }}]
+args: [kubernetes, own, {{ $path }}, --user, {{ dig "runAsUser" 5679 (default dict .Values.podSecurity) | int | quote }}]
 securityContext: { runAsUser: 0, runAsNonRoot: false, allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL], add: [CHOWN] } }
 volumeMounts: [{ name: {{ $volume }}, mountPath: {{ $path }} }]
-{{- end }}
-{{- end -}}
-
-{{- /* Environment variables for an HTTP proxy, as items of a list. */}}
-{{- define "proxy" -}}
-{{- with .Values.proxy }}
-{{- if or .https .existingSecret }}
-{{- if .existingSecret }}
-- { name: HTTPS_PROXY, valueFrom: { secretKeyRef: { name: {{ .existingSecret | quote }}, key: HTTPS_PROXY } } }
-{{- else }}
-- { name: HTTPS_PROXY, value: {{ .https | quote }} }
-{{- end }}
-- { name: NO_PROXY, value: {{ concat (list ".svc" ".svc.cluster.local") (default list .none) | join "," | quote }} }
-{{- end }}
 {{- end }}
 {{- end -}}

@@ -8,11 +8,14 @@ app.kubernetes.io/name: ursa-zone
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
-{{- define "labels" -}}
-{{ include "selector" . }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- define "webhookPort" -}}
+{{- $port := (.Values.controlPlane.webhooks).port | default 5443 | int -}}
+{{- if has $port (list 5676 5678 5680 5682 5683) -}}
+{{- fail (printf "the control plane uses port %d for something else: choose another controlPlane.webhooks.port" $port) -}}
+{{- else if and .Values.controlPlane.hostNetwork (eq $port 10250) -}}
+{{- fail "with controlPlane.hostNetwork, the kubelet has port 10250: choose another controlPlane.webhooks.port, and open it in the firewall" -}}
+{{- end -}}
+{{- $port -}}
 {{- end -}}
 
 {{- /* zone-cp's configuration file: what the user sets, and what follows from where it runs. */ -}}
@@ -32,6 +35,23 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $_ := set $settings "zone" .Values.controlPlane.zone -}}
 {{- $_ := set $settings "data_dir" "/data" -}}
 {{- $_ := set $settings "kubernetes" (dict "enabled" true "namespace" .Release.Namespace "account" (include "name" .) "service" (include "name" .) "sidecar_image" (printf "%s:%s" .Values.dataPlane.image.repository (default .Chart.AppVersion .Values.dataPlane.image.tag)) "container_patches" (default list .Values.dataPlane.containerPatches)) -}}
+{{- /* Other objects of the chart depend on these settings. */ -}}
+{{- $values := dict "webhooks" "controlPlane.webhooks.port" "cni" "cni.enabled" "spire" "spire.enabled" "gateway_namespaces" "gateway.namespaces" "global_api" "globalObjects.existingSecret"
+  "sidecar_image" "dataPlane.image" "sidecar_pull_secrets" "image.pullSecrets" "sidecar_resources" "dataPlane.resources" "init_resources" "dataPlane.initResources" "container_patches" "dataPlane.containerPatches" -}}
+{{- range $key, $value := .Values.controlPlane.config.kubernetes -}}
+{{- if hasKey $values $key -}}
+{{- fail (printf "the chart sets controlPlane.config.kubernetes.%s: use the value %s instead" $key (get $values $key)) -}}
+{{- else if or (hasKey $settings.kubernetes $key) (eq $key "pod") -}}
+{{- fail (printf "the chart sets controlPlane.config.kubernetes.%s: remove it from your values" $key) -}}
+{{- end -}}
+{{- $_ := set $settings.kubernetes $key $value -}}
+{{- end -}}
+{{- if ne (include "webhookPort" .) "5443" -}}
+{{- $_ := set $settings.kubernetes "webhooks" (dict "address" (printf "0.0.0.0:%s" (include "webhookPort" .))) -}}
+{{- end -}}
+{{- range .Values.image.pullSecrets -}}
+{{- $_ := set $settings.kubernetes "sidecar_pull_secrets" (append (default list $settings.kubernetes.sidecar_pull_secrets) .name) -}}
+{{- end -}}
 {{- with .Values.dataPlane.resources -}}
 {{- $_ := set $settings.kubernetes "sidecar_resources" . -}}
 {{- end -}}
@@ -54,18 +74,4 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $_ := set $settings "global" (merge (dict "ca_file" "/join/ca.crt" "token_file" "/join/token") (default dict $settings.global)) -}}
 {{- end -}}
 {{- toYaml $settings -}}
-{{- end -}}
-
-{{- /* Environment variables for an HTTP proxy, as items of a list. */}}
-{{- define "proxy" -}}
-{{- with .Values.proxy }}
-{{- if or .https .existingSecret }}
-{{- if .existingSecret }}
-- { name: HTTPS_PROXY, valueFrom: { secretKeyRef: { name: {{ .existingSecret | quote }}, key: HTTPS_PROXY } } }
-{{- else }}
-- { name: HTTPS_PROXY, value: {{ .https | quote }} }
-{{- end }}
-- { name: NO_PROXY, value: {{ concat (list ".svc" ".svc.cluster.local") (default list .none) | join "," | quote }} }
-{{- end }}
-{{- end }}
 {{- end -}}

@@ -37,6 +37,8 @@ rules:
   {{- if (.Values.restartWorkloads).enabled }}
   - { apiGroups: [apps], resources: [deployments, statefulsets, daemonsets], verbs: [get, patch] }
   - { apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list] }
+  - { apiGroups: [""], resources: [pods], verbs: [create, delete] }
+  - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
   {{- end }}
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations, mutatingwebhookconfigurations]
