@@ -1,15 +1,16 @@
 //! `ursactl token`: issues, lists and revokes the tokens of users, zones and proxies. A new token is all that is written to standard output.
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser};
 use hyper::Method;
 use serde_json::{Map, Value, json};
-use ursa_api::tokens::TokenKind;
+use ursa_api::{applied::Applied, tokens::TokenKind};
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_model::labels::ZONE;
 
 use crate::access::{Access, InMesh};
-use crate::terminal::print;
+use crate::terminal::{print, warn};
 use crate::wait::duration;
 
 mod list;
@@ -73,6 +74,9 @@ pub struct Dataplane {
     /// Only for proxies of this workload
     #[arg(long)]
     workload: Option<String>,
+    /// Only for proxies in this zone; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
+    zone: Vec<String>,
     /// Only for proxies with this tag; may be repeated
     #[arg(long, value_name = "TAG=VALUE")]
     tag: Vec<String>,
@@ -100,8 +104,20 @@ impl Token {
             }) => issue(&mut access.open()?, "zone", &json!({"zone": zone, "scope": scope}), *valid_for),
             Self::Dataplane(dataplane) => {
                 let (mut client, mesh) = dataplane.place.open()?;
-                let body = json!({"mesh": mesh, "name": dataplane.name, "workload": dataplane.workload, "tags": tags(&dataplane.tag)?});
-                issue(&mut client, "dataplane", &body, dataplane.valid_for)
+                let zones = dataplane.zone.iter().map(|zone| format!("{ZONE}={zone}"));
+                let tags = tags(&Vec::from_iter(zones.chain(dataplane.tag.clone())))?;
+                let body = json!({"mesh": mesh, "name": dataplane.name, "workload": dataplane.workload, "tags": tags});
+                issue(&mut client, "dataplane", &body, dataplane.valid_for)?;
+                let Ok(Applied { zones: known, .. }) = client.read_as("/zones/_applied") else {
+                    return Ok(());
+                };
+                for zone in dataplane.zone.iter().filter(|zone| known.iter().all(|one| one.name != **zone)) {
+                    warn(&format!("no zone {zone} has connected yet: see `ursactl zones`"));
+                }
+                if tags.get(ZONE).is_none() {
+                    warn("the token works in every zone, so the proxy's zone could use it in the others. To prevent that, add --zone");
+                }
+                Ok(())
             }
             Self::List(list) => list.run(),
             Self::Revoke(revoke) => revoke.run(),

@@ -102,6 +102,9 @@ pub struct Revocation {
     pub mesh: String,
     /// Whether the caller may revoke the token of this request.
     pub force: bool,
+    /// For a user's token: also revoke the tokens that this user has issued since then, and those that their holders have issued.
+    #[serde(rename = "withIssued", skip_serializing_if = "std::ops::Not::not")]
+    pub with_issued: bool,
 }
 
 /// A step in the rotation of the keys that sign tokens.
@@ -117,7 +120,7 @@ pub enum RotationStep {
     RevokeOld,
 }
 
-/// What zones get of the key that signs the proxy tokens of a mesh.
+/// The part that zones get of the key that signs the proxy tokens of a mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum KeySharing {

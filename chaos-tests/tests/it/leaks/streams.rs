@@ -26,7 +26,7 @@ const SECRETS: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tl
 /// The name under which a proxy gets its certificate.
 const CERTIFICATE: &str = "kri_mid_default___identity_";
 
-/// What the use of a credential has given.
+/// The results of using a credential.
 #[derive(Default)]
 pub struct Results {
     pub gains: BTreeSet<String>,
@@ -269,6 +269,12 @@ pub async fn as_proxy(site: &Site, zone: &str, token: &str, results: &mut Result
         assert_ne!(answer.status, 400, "{path}: {:?}", answer.body);
         is_accepted |= answer.status != 401;
     }
+    // A bootstrap needs no valid token, as in Kuma. So it must hold no further credential.
+    let body = json!({"mesh": "default", "name": OTHER_PROXY, "dataplaneToken": token});
+    let bootstrap = api.post("/bootstrap", &body).await.unwrap();
+    assert_eq!(bootstrap.status, 200, "{:?}", bootstrap.body);
+    results.answers.push(bootstrap.body.to_vec());
+    is_accepted |= api.post("/answers/1?status=200", &body).await.unwrap().status != 404;
     results.gains.extend(is_accepted.then(|| format!("{zone}: another proxy")));
 }
 
@@ -277,6 +283,8 @@ pub async fn as_zone(site: &Site, token: &str, results: &mut Results) {
     for zone in ZONES {
         let client = Client::new(site, "global", port::KDS, token, zone).await;
         client.sync(results).await;
+        let answer = client.call("ursa.peer.v1.RecoveryKits/HandBack", &first_field(token.as_bytes())).await;
+        results.answers.extend(answer);
         // The first accepted call ends the loop, because the later ones would change the zone's data.
         for method in ["ursa.peer.v1.RecoveryKits/Load".to_owned()].into_iter().chain(methods()) {
             if let Some(answer) = client.call(&method, &[]).await {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use super::site::Site;
 use crate::outages::verdicts::items;
 
-/// What a token for the workload `shop` gives in zone `east`.
+/// The gains of a token for the workload `shop` in zone `east`.
 const SHOP_IN_EAST: [&str; 4] = [
     "east: proxy",
     "spiffe://default.east.mesh.local/workload/shop",
@@ -30,6 +30,10 @@ async fn a_proxys_token_gives_only_the_proxies_that_it_names() {
     site.gives(&token, &gains).await;
     revoke(&site, "global", &token).await;
     site.gives_nothing(&token).await;
+
+    let token = site.ursactl("global", "token dataplane --workload shop --zone east --valid-for 1h").await;
+    let gains = site.sweep(token.trim()).await;
+    assert!(gains.contains(SHOP_IN_EAST[1]) && !gains.contains(&in_west[1]), "{gains:?}");
 
     let tags = json!({"kuma.io/listener-zoneingress": ["enabled"], "kuma.io/listener-zoneegress": ["enabled"]});
     let token = site
@@ -87,16 +91,18 @@ async fn a_teams_token_gives_only_its_policies_and_its_workload() {
     site.put("east", egress("out")).await;
     assert_eq!([write("out").await, write("shop").await], [200, 403]);
 
-    revoke(&site, "east", &token).await;
+    site.builder.write("leaked.token", &token).unwrap();
+    site.ursactl("east", "token revoke --file leaked.token --with-issued").await;
     let list = async |path: &str| site.api("east").get_json(path).await.unwrap();
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     for invitation in items(&list("/enrolments").await, "items") {
         site.ursactl("east", &format!("delete enrolment {}", text(&invitation["name"])))
             .await;
     }
+    // The tokens of the invitations are left.
     for issued in items(&list("/tokens").await, "items")
         .iter()
-        .filter(|issued| issued["holder"] == "shop")
+        .filter(|issued| issued["holder"] == "shop" && issued["issuedBy"] != "jane")
     {
         site.ursactl("east", &format!("token revoke {}", text(&issued["id"]))).await;
     }

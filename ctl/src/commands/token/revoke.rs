@@ -27,6 +27,9 @@ pub struct Revoke {
     /// The token's kind, if the list does not show the token
     #[arg(long, value_enum, ignore_case = true)]
     kind: Option<Kind>,
+    /// For a user's token that has leaked: also revoke the tokens that were issued with it
+    #[arg(long)]
+    with_issued: bool,
     /// Revoke even your own token, a token of another key, or an id that is no UUID
     #[arg(long)]
     force: bool,
@@ -123,7 +126,8 @@ impl Revoke {
                 (id.to_owned(), kind, mesh_of(kind, self.place.mesh.clone().unwrap_or_default()))
             }
         };
-        let changed = change(&mut client, "revoke", &json!(Revocation { id, kind, mesh, force }), kind)?;
+        let revocation = Revocation { id, kind, mesh, force, with_issued: self.with_issued };
+        let changed = change(&mut client, "revoke", &json!(revocation), kind.filter(|_| !self.with_issued))?;
         let warnings = changed
             .warnings
             .iter()

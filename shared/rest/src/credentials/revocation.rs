@@ -2,6 +2,8 @@
 //!
 //! Invariant: a change that ends the stored token of the first administrator replaces that token in the same revision.
 
+use std::collections::BTreeMap;
+
 use std::{fmt, time::Duration};
 
 use time::OffsetDateTime;
@@ -110,18 +112,47 @@ fn only_mesh(call: &Call) -> Result<String, Error> {
     }
 }
 
-/// Returns a warning that names the valid tokens which the holder of a user's token has issued.
-fn issued_by(all: &[TokenInfo], user: &TokenInfo) -> Option<String> {
-    let is_left = |token: &&TokenInfo| {
-        token.state == TokenState::Valid && token.id != user.id && token.issued_by == user.holder && token.issued_at >= user.issued_at
-    };
-    let left = listed(all.iter().filter(is_left).map(|token| format!("{} ({})", token.id, token.title())));
-    (user.kind == TokenKind::User && !user.holder.is_empty() && !left.is_empty())
-        .then(|| format!("the tokens that {} has issued stay valid: {left}", user.holder))
+/// Returns the valid tokens that the holder of a user's token has issued since it was made, directly or through further users.
+fn descendants<'a>(all: &'a [TokenInfo], user: &'a TokenInfo) -> Vec<&'a TokenInfo> {
+    let mut by_issuer = BTreeMap::<&str, Vec<&TokenInfo>>::new();
+    for token in all.iter().filter(|token| token.id != user.id && !token.issued_by.is_empty()) {
+        by_issuer.entry(&token.issued_by).or_default().push(token);
+    }
+    let (mut found, mut issuers) = (Vec::new(), vec![user]);
+    while let Some(issuer) = issuers.pop() {
+        let Some(issued) = by_issuer.get_mut(issuer.holder.as_str()).filter(|_| issuer.kind == TokenKind::User) else { continue };
+        for token in issued.extract_if(.., |token| token.issued_at >= issuer.issued_at) {
+            issuers.push(token);
+            found.extend((token.state == TokenState::Valid).then_some(token));
+        }
+    }
+    found
+}
+
+/// Returns the operations that add tokens to their revocation lists.
+fn add_to_lists(call: &Call, tokens: &[&TokenInfo]) -> Result<Vec<Op>, Error> {
+    let (site, mut lists) = (&call.api().site, BTreeMap::new());
+    for TokenInfo { id, kind, mesh, .. } in tokens {
+        let prefix = if *kind == TokenKind::Dataplane && site.is_federated() { keys::KEPT_PREFIX } else { "" };
+        let key = secret_key(mesh, &format!("{prefix}{}", family(*kind, mesh).revocations()))?;
+        let list = lists.entry(key).or_insert_with_key(|key| revocations::list(&call.catalog, key));
+        list.extend(&Revocations::parse(id));
+    }
+    let mut ops = Vec::new();
+    for (key, list) in lists {
+        let text = list.to_text();
+        if text.len() > revocations::MAX_BYTES {
+            return Err(Error::conflict(format_args!(
+                "{key} is full: end the old tokens with `ursactl token rotate-key`, and then delete it"
+            )));
+        }
+        ops.push(defaults::set_secret(site, &call.catalog, key, text.as_bytes()).map_err(failed)?);
+    }
+    Ok(ops)
 }
 
 /// Returns the token that a revocation means. `all` has the listed tokens.
-fn find(call: &Call, all: &[TokenInfo], Revocation { id, kind, mesh, force }: Revocation) -> Result<TokenInfo, Error> {
+fn find(call: &Call, all: &[TokenInfo], Revocation { id, kind, mesh, force, .. }: Revocation) -> Result<TokenInfo, Error> {
     if id.is_empty() || id.len() > 256 || !id.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
         return Err(Error::invalid_field(
             INVALID,
@@ -158,18 +189,23 @@ fn find(call: &Call, all: &[TokenInfo], Revocation { id, kind, mesh, force }: Re
 
 async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
     let (request, write) = body.write_request(&call, None, " with the field id").await?;
-    let force = request.force;
+    let (force, with_issued) = (request.force, request.with_issued);
     let all = records::list(&call).await.items;
     let token = find(&call, &all, request)?;
-    let mut revoked = Revocations::parse(&token.id);
+    let is_unknown = token.expires_at == 0;
+    if with_issued && (token.kind != TokenKind::User || is_unknown) {
+        return Err(Error::invalid_field(INVALID, "withIssued", "needs a user's token that `ursactl token list --all` shows"));
+    }
+    let issued = descendants(&all, &token);
+    let ended = Vec::from_iter(issued.iter().copied().filter(|_| with_issued).chain([&token]));
+    let ends_user = |id: &str| ended.iter().any(|one| one.kind == TokenKind::User && Revocations::parse(&one.id).contains(id));
     let (TokenInfo { id, kind, mesh, .. }, site) = (&token, &call.api().site);
     check_scope(&call, *kind, mesh)?;
-    if *kind == TokenKind::User && call.caller.jti.as_ref().is_some_and(|own| revoked.contains(own)) && !force {
+    if call.caller.jti.as_deref().is_some_and(ends_user) && !force {
         return Err(Error::conflict(
             "this is the token of your own request, so you would lock yourself out: use another token, or add --force",
         ));
     }
-    let is_unknown = token.expires_at == 0;
     let mut change = TokenChange {
         done: match is_unknown {
             true if !mesh.is_empty() => format!("The id {id} is revoked among the {kind} tokens of mesh {mesh}."),
@@ -184,24 +220,22 @@ async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
         false => UNLISTED,
     };
     change.warnings.extend(is_unknown.then(|| unlisted.to_owned()));
-    change.warnings.extend(issued_by(&all, &token));
-    let mut name = family(*kind, mesh).revocations().to_owned();
+    let names = listed(issued.iter().map(|token| format!("{} ({})", token.id, token.title())));
+    match (names.is_empty(), with_issued) {
+        (true, _) => {}
+        (false, true) => change.done = format!("{} So are {names}.", change.done),
+        (false, false) => change.warnings.push(format!(
+            "the tokens that {} has issued stay valid: {names}. After a leak, repeat the command with --with-issued",
+            token.holder
+        )),
+    }
     if *kind == TokenKind::Dataplane && site.is_federated() {
-        name.insert_str(0, keys::KEPT_PREFIX);
         change
             .warnings
             .push("other zones still accept the token: revoke it at the global control plane too".to_owned());
     }
-    let key = secret_key(mesh, &name)?;
-    revoked.extend(&revocations::list(&call.catalog, &key));
-    let list = revoked.to_text();
-    if list.len() > revocations::MAX_BYTES {
-        return Err(Error::conflict(format_args!(
-            "{key} is full: end the old tokens with `ursactl token rotate-key`, and then delete it"
-        )));
-    }
-    let mut ops = vec![defaults::set_secret(site, &call.catalog, key, list.as_bytes()).map_err(failed)?];
-    if *kind == TokenKind::User && administrator(&call).is_some_and(|stored| stored.id == *id) {
+    let mut ops = add_to_lists(&call, &ended)?;
+    if administrator(&call).is_some_and(|stored| ends_user(&stored.id)) {
         ops.push(new_administrator(&call, newest_user_key(&call).await?, &mut change).await?);
     }
     commit(&call, write, format!("revocation of the {kind} token {id}"), ops, change).await

@@ -95,6 +95,9 @@ pub(super) fn explain(denied: &Denied, registered: &Registered) -> String {
                 tags.join(" --tag ")
             )
         }
+        Denied::Tag { key, have: Some(zone), .. } if key == labels::ZONE => {
+            format!("{reason}; a token for this proxy: {} --zone {zone}", token_command(registered))
+        }
         Denied::Token(_) | Denied::Mismatch { .. } | Denied::Tag { .. } | Denied::NoZoneProxy(_) | Denied::NoToken => {
             format!("{reason}; a token for this proxy: {}", token_command(registered))
         }

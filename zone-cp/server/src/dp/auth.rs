@@ -29,7 +29,7 @@ pub enum Denied {
     NoKey(String),
     #[error("the token is for {claim} {token:?}, the proxy is {proxy:?}")]
     Mismatch { claim: &'static str, token: String, proxy: String },
-    #[error("the token requires label {key} to be one of {allowed:?}, the Dataplane has {have:?}")]
+    #[error("the token requires label {key} to be one of {allowed:?}, the Dataplane has {}", have.as_deref().unwrap_or("none"))]
     Tag {
         key: String,
         allowed: Vec<String>,
