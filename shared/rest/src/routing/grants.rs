@@ -1,5 +1,5 @@
 //! Keeps a user with a role from making a proxy more than the role names: another identity, a zone's ingress or egress, or a gateway
-//! with somebody else's private key.
+//! with somebody else's private key. Nor may the user have a proxy send a Secret away.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use ursa_model::{
         access_role::{Action, ZONE_PROXY_TAGS, token_tags},
         dataplane::Dataplane,
         mesh_gateway::MeshGateway,
-        mesh_identity::MeshIdentity,
+        common::SecureDataSource, mesh_identity::MeshIdentity,
     },
     labels::{DISPLAY_NAME, K8S_PREFIX, WORKLOAD},
     relay::TUNNELS,
@@ -28,7 +28,24 @@ fn keys_of(gateway: &MeshGateway) -> BTreeSet<(&str, &str)> {
     secrets.map(|secret| (secret, gateway.workload().unwrap_or_default())).collect()
 }
 
+/// Returns the data sources in a spec that a proxy uses as credentials. Certificates are public, and are left out.
+fn credentials(spec: &Value) -> Vec<SecureDataSource> {
+    match spec {
+        Value::Array(items) => items.iter().flat_map(credentials).collect(),
+        Value::Object(fields) => {
+            let inner = fields.iter().filter(|(name, _)| !matches!(name.as_str(), "caCert" | "clientCert"));
+            inner.flat_map(|(_, field)| credentials(field)).chain(SecureDataSource::deserialize(spec)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
 impl Call {
+    /// Whether the caller may not read this Secret.
+    fn is_hidden(&self, mesh: &str, secret: &str) -> bool {
+        ResourceKey::new(Kind::Secret, mesh, secret).is_ok_and(|secret| !self.may_read(&secret))
+    }
+
     /// Requires permission to issue a proxy's token with these claims. `what` completes the message "cannot access …".
     pub(crate) fn require_token(&self, claims: &DataplaneClaims, what: &str) -> Result<(), Error> {
         if self.is_admin() {
@@ -73,7 +90,7 @@ impl Call {
         keys
     }
 
-    /// Requires permission for what a written Dataplane or MeshGateway gives to proxies, beyond what its stored version gives.
+    /// Requires permission for what a written resource gives to proxies, beyond what its stored version gives.
     pub(crate) fn require_grants(&self, key: &ResourceKey, spec: &Value, labels: &Labels) -> Result<(), Error> {
         let stored = self.catalog.get(key);
         let may_issue = |tag: &str, value: &str| self.roles().0.iter().any(|role| role.grants_tag(key.mesh(), tag, value));
@@ -101,11 +118,18 @@ impl Call {
                 );
                 let known = before.as_ref().map(keys_of).unwrap_or_default();
                 for (secret, workload) in after.iter().flat_map(keys_of).filter(|pair| !known.contains(pair)) {
-                    let is_hidden = ResourceKey::new(Kind::Secret, key.mesh(), secret).is_ok_and(|secret| !self.may_read(&secret));
-                    if is_hidden && may_issue(WORKLOAD, workload) {
+                    if self.is_hidden(key.mesh(), secret) && may_issue(WORKLOAD, workload) {
                         self.require_admin(format!(
                             "the Secret {secret}, which a token for workload {workload} would get: the role needs READ for it"
                         ))?;
+                    }
+                }
+            }
+            // The writer chooses the host that gets the credential, so any change of the spec can disclose it.
+            Kind::MeshExternalService | Kind::MeshJWT if stored.is_none_or(|stored| *stored.spec.value() != *spec) => {
+                for source in credentials(spec) {
+                    if let Some(secret) = source.secret_name().filter(|secret| self.is_hidden(key.mesh(), secret)) {
+                        self.require_admin(format!("the Secret {secret}, which this {} uses at another host: the role needs READ for it", key.kind()))?;
                     }
                 }
             }

@@ -311,6 +311,24 @@ async fn a_team_gives_its_proxies_no_private_key_that_it_may_not_read() {
 }
 
 #[tokio::test]
+async fn a_team_sends_no_secret_away_that_it_may_not_read() {
+    let own = json!({"types": ["Secret"], "names": ["own"], "access": ["READ"]});
+    let (server, jane) = with_rules(json!([{"access": ["CREATE", "UPDATE"]}, own])).await;
+    let secret = |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
+    let service = |host: &str, key: &str| {
+        let verification = json!({"caCert": secret("ca"), "clientCert": secret("certificate"), "clientKey": secret(key)});
+        json!({"type": "MeshExternalService", "mesh": "default", "name": "a", "spec": {"match": {"port": 80, "protocol": "http"},
+            "endpoints": [{"address": host, "port": 443}], "tls": {"enabled": true, "verification": verification}}})
+    };
+    let path = "/meshes/default/meshexternalservices/a";
+    assert_eq!(jane.put(&server, path, &service("bank.example", "bank")).await, 403);
+    assert_eq!(jane.put(&server, path, &service("bank.example", "own")).await, 201);
+    server.put(path, service("bank.example", "bank")).await.is(200);
+    assert_eq!(jane.put(&server, path, &service("bank.example", "bank")).await, 200);
+    assert_eq!(jane.put(&server, path, &service("jane.example", "bank")).await, 403);
+}
+
+#[tokio::test]
 async fn a_role_that_reaches_credentials_gets_a_warning() {
     let (server, _) = with_rules(json!([{"access": ["READ"]}])).await;
     for (kind, names, access, warns) in [
