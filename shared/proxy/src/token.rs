@@ -20,8 +20,8 @@ pub const FEATURE: &str = "feature-token-secret";
 const FILE: &str = "token.json";
 /// Maximum size of a token file. A token has a few hundred bytes, or a few KiB with a large signing key.
 const MAX_BYTES: u64 = 64 * 1024;
-/// Interval at which the token file is read. A long interval is safe, because a replaced token stays valid for weeks.
-const PERIOD: Duration = Duration::from_secs(60);
+/// Interval at which the token file is read. A proxy whose token is revoked stays disconnected until it has read a new one.
+const PERIOD: Duration = Duration::from_secs(3);
 
 /// Reads the token in a file. Also returns whether the file contains nothing else.
 pub(crate) fn read_file(path: &Path) -> Result<(String, bool), String> {
@@ -72,23 +72,27 @@ impl Token {
 
     /// Reloads the token from `file` until `cancel`. Keeps the current token if the file has none.
     pub(crate) async fn follow(self, file: PathBuf, work_dir: PathBuf, cancel: CancellationToken) {
-        let mut ticker = heartbeat::every(PERIOD, &cancel);
+        let (mut ticker, mut logged) = (heartbeat::every(PERIOD, &cancel), None);
         while ticker.tick().await {
-            self.reload(&file, &work_dir);
+            let problem = self.reload(&file, &work_dir).err();
+            if let Some(why) = problem.as_ref().filter(|_| problem != logged) {
+                warn!(file = %file.display(), %why, "cannot read the dataplane token: keeping the previous one");
+            }
+            logged = problem;
         }
     }
 
-    fn reload(&self, file: &Path, work_dir: &Path) {
-        let new = match read_file(file) {
-            Ok((new, _)) if self.get().as_deref() != Some(new.as_str()) => new,
-            Ok(_) => return,
-            Err(why) => return warn!(file = %file.display(), %why, "cannot read the dataplane token: keeping the previous one"),
-        };
+    fn reload(&self, file: &Path, work_dir: &Path) -> Result<(), String> {
+        let (new, _) = read_file(file)?;
+        if self.get().as_deref() == Some(new.as_str()) {
+            return Ok(());
+        }
         *self.0.write() = Some(Secret::new(new));
         match self.write(work_dir) {
             Ok(()) => info!(file = %file.display(), "loaded a new dataplane token"),
             Err(error) => warn!(%error, "cannot pass the new dataplane token to Envoy: it applies from the next start"),
         }
+        Ok(())
     }
 }
 
@@ -107,7 +111,7 @@ mod tests {
             ("e30.e30.dHdv", "e30.e30.dHdv"),
         ] {
             std::fs::write(&file, text).unwrap();
-            token.reload(&file, dir.path());
+            assert_eq!(token.reload(&file, dir.path()).is_err(), text.is_empty());
             assert_eq!(token.get().as_deref(), Some(now));
             assert!(std::fs::read_to_string(&secret).unwrap().contains(&format!("\"{now}\"")));
         }
