@@ -111,6 +111,8 @@ pub enum Failure {
     Reset,
     /// The peer closed the connection or the HTTP/2 stream before the answer began.
     Closed,
+    /// The HTTP/2 connection has ended, and the peer has not taken the request. A caller repeats the call, or reports `Closed`.
+    Unprocessed,
     /// The answer began and broke off, or its body did not have the size that the call asked for.
     Incomplete,
     /// Any other error, with its message: for example no route to the host, or an answer in another protocol.

@@ -127,7 +127,19 @@ impl Caller {
 
     async fn exchange(&self, call: &Call, outcome: &mut Outcome) -> Result<(), Failure> {
         let mut connection = self.connection().await?;
-        connection.call(self.protocol, self.address, call, outcome).await?;
+        let mut result = connection.call(self.protocol, self.address, call, outcome).await;
+        // Clients of HTTP/2 and gRPC repeat such a request by themselves: RFC 9113, section 8.7.
+        if result == Err(Failure::Unprocessed) && self.pool.is_some() {
+            connection = self.new_connection().await?;
+            result = connection.call(self.protocol, self.address, call, outcome).await;
+        }
+        result.map_err(|failure| {
+            if failure == Failure::Unprocessed {
+                Failure::Closed
+            } else {
+                failure
+            }
+        })?;
         if let (Some(pool), None) = (&self.pool, connection.share()) {
             pool.lock().push(connection);
         }
@@ -141,6 +153,10 @@ impl Caller {
                 return Ok(connection);
             }
         }
+        self.new_connection().await
+    }
+
+    async fn new_connection(&self) -> Result<Connection, Failure> {
         let (turn, instances) = (self.connections.fetch_add(1, Ordering::Relaxed), self.instances.lock().clone());
         let address = turn.checked_rem(instances.len()).map_or(self.address, |index| instances[index]);
         let connection = Connection::open(self.protocol, address).await?;

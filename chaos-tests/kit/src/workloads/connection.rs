@@ -105,7 +105,11 @@ impl Connection {
         let is_grpc = protocol == Protocol::Grpc;
         let response = match self {
             Self::Http1 { sender, .. } => sender.send_request(build_request(protocol, address, call)).await?,
-            Self::Http2 { sender, .. } => sender.send_request(build_request(protocol, address, call)).await?,
+            Self::Http2 { sender, .. } => match sender.try_send_request(build_request(protocol, address, call)).await {
+                Ok(response) => response,
+                Err(failed) if failed.message().is_some() || is_after_goaway(failed.error()) => return Err(Failure::Unprocessed),
+                Err(failed) => return Err(failed.into_error().into()),
+            },
             Self::Tcp(end) => {
                 end.write_line(&format!("{} {}", call.upload.size(), wire::encode_body(call.download)))
                     .await?;
@@ -124,6 +128,12 @@ impl Connection {
         }
         Ok(())
     }
+}
+
+/// Whether the request came after the last one that the peer's graceful GOAWAY accepts.
+fn is_after_goaway(error: &hyper::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
+    cause.is_some_and(|cause| cause.is_go_away() && cause.is_remote() && cause.reason() == Some(h2::Reason::NO_ERROR))
 }
 
 async fn stall(call: &Call) {

@@ -295,3 +295,37 @@ async fn tonic_reads_the_messages_and_statuses_of_a_server() {
         assert_eq!(call().await, Err(Code::NotFound));
     }
 }
+
+/// A draining Envoy sends GOAWAY while a call is open. hyper reports that only when the next call is made.
+#[tokio::test]
+async fn a_call_after_a_goaway_takes_a_new_connection() {
+    let address = network::next_address();
+    let listener = tokio::net::TcpListener::bind(address).await.unwrap();
+    let (held, is_held) = tokio::sync::oneshot::channel();
+    let serve = async {
+        let accept = async || h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+        let mut old = accept().await;
+        let _open = old.accept().await;
+        held.send(()).unwrap();
+        let (_, mut last) = old.accept().await.unwrap().unwrap();
+        old.graceful_shutdown();
+        last.send_response(http::Response::new(()), true).unwrap();
+        tokio::join!(old.accept(), async {
+            let mut new = accept().await;
+            while let Some(Ok((_, mut call))) = new.accept().await {
+                call.send_response(http::Response::new(()), true).unwrap();
+            }
+        })
+    };
+    let caller = Caller::start(Protocol::Http2, address).await.reuse_connections();
+    let call = || caller.call(Call::default().download(Body::bytes(0)));
+    let later = async {
+        is_held.await.unwrap();
+        [call().await.failure, call().await.failure]
+    };
+    tokio::select! {
+        _ = serve => panic!("the server has ended"),
+        open = call() => panic!("the open call has ended: {open:?}"),
+        failures = later => assert_eq!((failures, caller.connections()), ([None, None], 2)),
+    }
+}

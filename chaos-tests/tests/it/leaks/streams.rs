@@ -283,7 +283,9 @@ pub async fn as_zone(site: &Site, token: &str, results: &mut Results) {
     for zone in ZONES {
         let client = Client::new(site, "global", port::KDS, token, zone).await;
         client.sync(results).await;
-        let answer = client.call("ursa.peer.v1.RecoveryKits/HandBack", &first_field(token.as_bytes())).await;
+        let answer = client
+            .call("ursa.peer.v1.RecoveryKits/HandBack", &first_field(token.as_bytes()))
+            .await;
         results.answers.extend(answer);
         // The first accepted call ends the loop, because the later ones would change the zone's data.
         for method in ["ursa.peer.v1.RecoveryKits/Load".to_owned()].into_iter().chain(methods()) {

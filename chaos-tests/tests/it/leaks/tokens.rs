@@ -31,7 +31,9 @@ async fn a_proxys_token_gives_only_the_proxies_that_it_names() {
     revoke(&site, "global", &token).await;
     site.gives_nothing(&token).await;
 
-    let token = site.ursactl("global", "token dataplane --workload shop --zone east --valid-for 1h").await;
+    let token = site
+        .ursactl("global", "token dataplane --workload shop --zone east --valid-for 1h")
+        .await;
     let gains = site.sweep(token.trim()).await;
     assert!(gains.contains(SHOP_IN_EAST[1]) && !gains.contains(&in_west[1]), "{gains:?}");
 

@@ -68,7 +68,7 @@ async fn a_hot_restart_fails_no_call_and_closes_no_stream_until_a_permission_is_
     for (_, protocol, _) in PORTS {
         let caller = async || bed.clouds.caller(Destination::West, protocol).await.unwrap();
         for caller in [caller().await, caller().await.reuse_connections()] {
-            calls.push(caller.call_steadily(Call::default(), Duration::from_millis(20)));
+            calls.push((protocol, caller.call_steadily(Call::default(), Duration::from_millis(20))));
         }
     }
 
@@ -88,10 +88,14 @@ async fn a_hot_restart_fails_no_call_and_closes_no_stream_until_a_permission_is_
     }
     bed.expect_closed(&[], "hot restarts").await;
     bed.change_without_zone(&put(&policies::allow("more", &["a", "b", "c"])), &[]).await;
-    for calls in calls {
+    for (protocol, calls) in calls {
         let outcomes = calls.stop().await;
         let failed = Vec::from_iter(outcomes.iter().filter(|outcome| !outcome.is_ok()));
-        assert!(failed.is_empty() && outcomes.len() > 20, "of {}: {failed:?}", outcomes.len());
+        assert!(
+            failed.is_empty() && outcomes.len() > 20,
+            "{protocol:?}, of {}: {failed:?}",
+            outcomes.len()
+        );
     }
 
     bed.post("wait=55s", &put(&policies::allow("more", &["a"]))).await;

@@ -126,7 +126,13 @@ impl Revoke {
                 (id.to_owned(), kind, mesh_of(kind, self.place.mesh.clone().unwrap_or_default()))
             }
         };
-        let revocation = Revocation { id, kind, mesh, force, with_issued: self.with_issued };
+        let revocation = Revocation {
+            id,
+            kind,
+            mesh,
+            force,
+            with_issued: self.with_issued,
+        };
         let changed = change(&mut client, "revoke", &json!(revocation), kind.filter(|_| !self.with_issued))?;
         let warnings = changed
             .warnings

@@ -120,7 +120,9 @@ fn descendants<'a>(all: &'a [TokenInfo], user: &'a TokenInfo) -> Vec<&'a TokenIn
     }
     let (mut found, mut issuers) = (Vec::new(), vec![user]);
     while let Some(issuer) = issuers.pop() {
-        let Some(issued) = by_issuer.get_mut(issuer.holder.as_str()).filter(|_| issuer.kind == TokenKind::User) else { continue };
+        let Some(issued) = by_issuer.get_mut(issuer.holder.as_str()).filter(|_| issuer.kind == TokenKind::User) else {
+            continue;
+        };
         for token in issued.extract_if(.., |token| token.issued_at >= issuer.issued_at) {
             issuers.push(token);
             found.extend((token.state == TokenState::Valid).then_some(token));
@@ -133,7 +135,11 @@ fn descendants<'a>(all: &'a [TokenInfo], user: &'a TokenInfo) -> Vec<&'a TokenIn
 fn add_to_lists(call: &Call, tokens: &[&TokenInfo]) -> Result<Vec<Op>, Error> {
     let (site, mut lists) = (&call.api().site, BTreeMap::new());
     for TokenInfo { id, kind, mesh, .. } in tokens {
-        let prefix = if *kind == TokenKind::Dataplane && site.is_federated() { keys::KEPT_PREFIX } else { "" };
+        let prefix = if *kind == TokenKind::Dataplane && site.is_federated() {
+            keys::KEPT_PREFIX
+        } else {
+            ""
+        };
         let key = secret_key(mesh, &format!("{prefix}{}", family(*kind, mesh).revocations()))?;
         let list = lists.entry(key).or_insert_with_key(|key| revocations::list(&call.catalog, key));
         list.extend(&Revocations::parse(id));
@@ -194,11 +200,19 @@ async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
     let token = find(&call, &all, request)?;
     let is_unknown = token.expires_at == 0;
     if with_issued && (token.kind != TokenKind::User || is_unknown) {
-        return Err(Error::invalid_field(INVALID, "withIssued", "needs a user's token that `ursactl token list --all` shows"));
+        return Err(Error::invalid_field(
+            INVALID,
+            "withIssued",
+            "needs a user's token that `ursactl token list --all` shows",
+        ));
     }
     let issued = descendants(&all, &token);
     let ended = Vec::from_iter(issued.iter().copied().filter(|_| with_issued).chain([&token]));
-    let ends_user = |id: &str| ended.iter().any(|one| one.kind == TokenKind::User && Revocations::parse(&one.id).contains(id));
+    let ends_user = |id: &str| {
+        ended
+            .iter()
+            .any(|one| one.kind == TokenKind::User && Revocations::parse(&one.id).contains(id))
+    };
     let (TokenInfo { id, kind, mesh, .. }, site) = (&token, &call.api().site);
     check_scope(&call, *kind, mesh)?;
     if call.caller.jti.as_deref().is_some_and(ends_user) && !force {

@@ -9,9 +9,10 @@ use ursa_model::{
     Kind, Labels, ResourceKey,
     kind::{
         access_role::{Action, ZONE_PROXY_TAGS, token_tags},
+        common::SecureDataSource,
         dataplane::Dataplane,
         mesh_gateway::MeshGateway,
-        common::SecureDataSource, mesh_identity::MeshIdentity,
+        mesh_identity::MeshIdentity,
     },
     labels::{DISPLAY_NAME, K8S_PREFIX, WORKLOAD},
     relay::TUNNELS,
@@ -34,7 +35,10 @@ fn credentials(spec: &Value) -> Vec<SecureDataSource> {
         Value::Array(items) => items.iter().flat_map(credentials).collect(),
         Value::Object(fields) => {
             let inner = fields.iter().filter(|(name, _)| !matches!(name.as_str(), "caCert" | "clientCert"));
-            inner.flat_map(|(_, field)| credentials(field)).chain(SecureDataSource::deserialize(spec)).collect()
+            inner
+                .flat_map(|(_, field)| credentials(field))
+                .chain(SecureDataSource::deserialize(spec))
+                .collect()
         }
         _ => Vec::new(),
     }
@@ -129,7 +133,10 @@ impl Call {
             Kind::MeshExternalService | Kind::MeshJWT if stored.is_none_or(|stored| *stored.spec.value() != *spec) => {
                 for source in credentials(spec) {
                     if let Some(secret) = source.secret_name().filter(|secret| self.is_hidden(key.mesh(), secret)) {
-                        self.require_admin(format!("the Secret {secret}, which this {} uses at another host: the role needs READ for it", key.kind()))?;
+                        self.require_admin(format!(
+                            "the Secret {secret}, which this {} uses at another host: the role needs READ for it",
+                            key.kind()
+                        ))?;
                     }
                 }
             }
