@@ -41,6 +41,7 @@ pub fn run(config: Config, gui: GuiFiles) -> BoxFuture<'static, Result<ExitStatu
             events: config.events.clone(),
             login: config.login.clone(),
             links: config.links.clone(),
+            listeners: Default::default(),
             addresses: vec![config.api.address, config.kds.address],
         };
         let (mut host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;

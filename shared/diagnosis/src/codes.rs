@@ -73,6 +73,7 @@ codes! {
 
     // Kubernetes
     Kubernetes "kubernetes" Failures, "The API server does not answer, or Pods lack a working sidecar";
+    WebhooksUnreachable "webhooks-unreachable" Failures, "A cluster's API server cannot call the zone's admission webhooks";
     Webhooks "webhooks" Failures, "A cluster's admission webhooks are missing, or were restored";
     Objects "objects" Failures, "An object is invalid or unreadable, or zone sync refuses it";
 

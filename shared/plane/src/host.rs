@@ -72,6 +72,8 @@ pub struct HostConfig {
     pub links: config::Links,
     /// The addresses at which clients reach this control plane. They are used for the server certificate.
     pub addresses: Vec<SocketAddr>,
+    /// The metrics of all listeners, including those that the program opens before the host.
+    pub listeners: Listeners,
 }
 
 /// The shared parts of a running control plane. The program adds its own servers to them.
@@ -226,7 +228,8 @@ impl Host {
             let (registry, stages) = (new_registry_of(config.zone.as_deref()), Stages::new(STAGES));
             tasks.register_metrics(&mut registry.lock());
             phases.back.register_metrics(registry.lock().sub_registry_with_prefix("back"));
-            let listeners = Listeners::new(&mut registry.lock());
+            let listeners = config.listeners.clone();
+            listeners.register(&mut registry.lock());
             let (starting, serving_guard) = (readiness.guard("store"), readiness.guard("servers"));
             let mut failing = Failing(Some(readiness.clone()));
             let shown = StatusSource::default();

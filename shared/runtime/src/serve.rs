@@ -127,11 +127,16 @@ impl Listeners {
     /// Registers the metrics. Listeners are added later.
     pub fn new(registry: &mut Registry) -> Self {
         let all = Self::default();
-        registry.register("connections_open", "Connections open now", all.open.clone());
-        registry.register("connections_accepted", "Connections accepted", all.accepted.clone());
-        registry.register("connections_refused", "Connections closed because of the cap", all.refused.clone());
-        registry.register("handshakes_failed", "TLS handshakes failed or late", all.handshakes_failed.clone());
+        all.register(registry);
         all
+    }
+
+    /// Registers metrics that were created before their registry.
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register("connections_open", "Connections open now", self.open.clone());
+        registry.register("connections_accepted", "Connections accepted", self.accepted.clone());
+        registry.register("connections_refused", "Connections closed because of the cap", self.refused.clone());
+        registry.register("handshakes_failed", "TLS handshakes failed or late", self.handshakes_failed.clone());
     }
 
     /// The metrics of one listener.

@@ -1,7 +1,7 @@
 //! Leader election among the Pods of a zone control plane. One is active and the others stand by. A Lease names the active one, as for the components
 //! of Kubernetes itself (<https://kubernetes.io/docs/concepts/architecture/leases/>).
 //!
-//! A standby Pod loads no resources and serves no requests. When it gets the Lease, it starts normally. The active Pod has the label [`LABEL`], which
+//! A standby Pod loads no resources and serves only the webhooks. When it gets the Lease, it starts normally. The active Pod has the label [`LABEL`], which
 //! the Service selects. While the API server is unreachable no Pod can take over, so the active one keeps serving.
 //!
 //! Clocks of different nodes are never compared: a Lease has expired when this Pod has seen no change for its duration. client-go does the same
@@ -23,7 +23,7 @@ use kube::{
     api::{ListParams, ObjectMeta, Patch, PatchParams, PostParams},
 };
 use serde_json::{Value, json};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 use ursa_plane::Host;
 use ursa_runtime::{
@@ -264,39 +264,45 @@ impl Candidate {
     }
 }
 
-/// Waits until this Pod is elected as the active one, and responds to the kubelet's probes meanwhile. The inner `Result` is an error if the
-/// process was asked to shut down first.
-pub(super) async fn stand_by(candidate: Option<Candidate>, diagnostics_address: SocketAddr) -> Result<Result<Active, ExitStatus>> {
-    let (until, _) = watch::channel(Deadline::after(DURATION));
-    if let Some(candidate) = &candidate {
-        let tasks = Tasks::new();
-        let listener = serve::bind(diagnostics_address)
-            .await
-            .with_context(|| diagnostics_address.to_string())?;
-        let readiness = Readiness::new();
-        let starting = readiness.guard("active");
-        let router = diagnostics::router(readiness, new_registry_of(None), Stages::new(1));
-        let serving = tasks.clone();
-        tasks.spawn("diagnostics", OnExit::Shutdown, move |cancel| {
-            serve::http(listener, router, Limits::default(), serving, cancel)
-        });
-        let waiting = candidate.clone();
-        let (to, turn) = oneshot::channel();
-        tasks.spawn("lease", OnExit::Ignore, move |cancel| async move {
-            let _ = to.send(waiting.wait(starting, cancel).await);
-        });
-        tokio::select! {
-            biased;
-            status = tasks.clone().run(REQUEST_TIMEOUT) => return Ok(Err(status)),
-            Ok(true) = turn => {}
+/// Runs `prepare`, and then waits until this Pod is elected as the active one. Responds to the kubelet's probes meanwhile. The inner `Result`
+/// is an error if the process was asked to shut down first.
+pub(super) async fn stand_by<T>(
+    candidate: Option<Candidate>,
+    diagnostics_address: SocketAddr,
+    prepare: impl Future<Output = Result<T>>,
+) -> Result<Result<(Active, T), ExitStatus>> {
+    let tasks = Tasks::new();
+    let listener = serve::bind(diagnostics_address)
+        .await
+        .with_context(|| diagnostics_address.to_string())?;
+    let readiness = Readiness::new();
+    let starting = readiness.guard("active");
+    let router = diagnostics::router(readiness.clone(), new_registry_of(None), Stages::new(1));
+    let serving = tasks.clone();
+    tasks.spawn("diagnostics", OnExit::Shutdown, move |cancel| {
+        serve::http(listener, router, Limits::default(), serving, cancel)
+    });
+    let turn = async {
+        let prepared = prepare.await;
+        match &candidate {
+            Some(candidate) if prepared.is_ok() => Box::pin(candidate.wait(starting, tasks.cancel_token())).await.then_some(prepared),
+            _ => Some(prepared),
         }
-        // The Lease has been running since its write, so do not count it from after the shutdown below.
-        until.send_replace(Deadline::after(DURATION));
-        // Stop the temporary probe server, so that the control plane's diagnostics server can bind the same port.
-        tasks.shutdown(REQUEST_TIMEOUT).await;
-        info!("this Pod is active");
-    }
-    Ok(Ok(Active { candidate, until }))
+    };
+    let prepared = tokio::select! {
+        biased;
+        status = tasks.clone().run(REQUEST_TIMEOUT) => return Ok(Err(status)),
+        Some(prepared) = turn => prepared,
+    };
+    // From now on, the control plane's own diagnostics server says when this Pod is ready.
+    readiness.not_ready();
+    let prepared = prepared?;
+    // The Lease has been running since its write, so do not count it from after the shutdown below.
+    let (until, _) = watch::channel(Deadline::after(DURATION));
+    // Stop the temporary probe server, so that the control plane's diagnostics server can bind the same port.
+    tasks.shutdown(REQUEST_TIMEOUT).await;
+    info!("this Pod is active");
+    Ok(Ok((Active { candidate, until }, prepared)))
 }
 
 impl Active {

@@ -1,5 +1,5 @@
 //! Admission webhooks. They validate Ursa's objects and report errors field by field, as the REST API does. They also inject the sidecar into new
-//! Pods ([`super::inject`]).
+//! Pods ([`super::inject`]). Every replica serves them, so they read only the cluster, and never the zone's store.
 //!
 //! If the webhooks are unreachable, the API server still accepts Ursa's objects, so that installations and restores work. The control plane
 //! then keeps the last valid version of an invalid object, and reports it ([`super::mirror`]). However, the API server creates no Pod in a
@@ -7,12 +7,13 @@
 //!
 //! Source: <https://kubernetes.io/docs/reference/access-authn-authz/extensible-admission-controllers/>.
 
+mod meshes;
 mod pods;
 mod registration;
+mod server;
 
 use std::{fmt::Display, sync::Arc};
 
-use anyhow::Result;
 use axum::{Json, Router, extract::State, http::StatusCode, routing::post};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use json_patch::Patch;
@@ -23,20 +24,16 @@ use kube::{
     core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview, Operation},
 };
 use serde_json::{Value, json};
-use tokio::sync::watch;
 use ursa_backend::validation::earlier::StoredVersion;
 use ursa_model::labels::table::{self, Form};
 use ursa_model::{
-    Kind, Origin, ResourceKey, Violations,
+    Kind, Origin, Violations,
     kind::mesh::{GUARDS, TOKEN_BINDING},
     labels,
 };
-use ursa_plane::Host;
-use ursa_runtime::tls::Versions;
-use ursa_state::View;
 
-use self::pods::Injector;
-pub(super) use self::registration::registrations;
+use self::{meshes::Meshes, pods::Injector};
+pub(super) use self::{registration::registrations, server::Server};
 use super::{
     global_objects::{
         NO_ACCESS,
@@ -53,6 +50,9 @@ use crate::Config;
 const VALIDATE: &str = "/validate";
 const INJECT: &str = "/inject-sidecar";
 const LABEL: &str = "/label";
+const PROBE: &str = "/probe";
+/// Name of the webhook that answers the control plane's own dry runs, and of the label with which it marks their objects.
+pub(super) const PROBE_NAME: &str = "probe.ursa.io";
 /// Labels of OpenShift's build and deployer Pods, whose accounts lack the privileges that a sidecar needs. Kuma skips them too
 /// (`pkg/config/plugins/runtime/k8s/config.go`, `Exceptions`).
 pub(super) const OF_OPENSHIFT: [&str; 2] = ["openshift.io/build.name", "openshift.io/deployer-pod-for.name"];
@@ -67,7 +67,7 @@ struct Webhooks {
     is_federated: bool,
     /// Whether the zone is configured to send objects with the label `ursa.io/scope: global` to the REST API of the global control plane.
     has_global_api: bool,
-    views: watch::Receiver<View>,
+    client: Client,
     injector: Injector,
 }
 
@@ -100,39 +100,21 @@ impl Refusal {
     }
 }
 
-/// Serves the webhooks. [`super::webhooks`] registers them.
-///
-/// # Errors
-/// The port is taken.
-pub(super) async fn serve(
-    client: &Client,
-    config: &Config,
-    sidecar: Sidecar,
-    place: Installation,
-    is_federated: bool,
-    host: &Host,
-) -> Result<()> {
+/// Builds the routes of the webhooks. [`super::webhooks`] registers them.
+pub(super) fn router(client: &Client, config: &Config, sidecar: Sidecar, place: Installation, is_federated: bool) -> Router {
     let webhooks = Webhooks {
         place,
         is_federated,
         has_global_api: config.global_api.is_set(),
-        views: host.plane.store.subscribe(),
+        client: client.clone(),
         injector: Injector::new(client, config, sidecar),
     };
-    let router = Router::new()
+    Router::new()
         .route(VALIDATE, post(validate))
         .route(INJECT, post(inject_sidecar))
-        .route(LABEL, post(label));
-    let router = router.with_state(Arc::new(webhooks));
-    host.serve_https(
-        "webhooks",
-        config.webhooks.address,
-        router,
-        &["h2", "http/1.1"],
-        Versions::Tls12AndTls13,
-    )
-    .await?;
-    Ok(())
+        .route(LABEL, post(label))
+.route(PROBE, post(probe))
+.with_state(Arc::new(webhooks))
 }
 
 /// The patch for an admitted object, and the warnings about it.
@@ -167,15 +149,21 @@ fn request_of<T: Resource>(review: AdmissionReview<T>) -> Result<AdmissionReques
 
 async fn validate(State(webhooks): State<Arc<Webhooks>>, Json(review): Json<AdmissionReview<DynamicObject>>) -> Answer {
     let request = request_of(review)?;
-    let view = webhooks.views.borrow().clone();
+    let meshes = Box::pin(Meshes::read(&webhooks.client, &request, &webhooks.place)).await;
     let of_global = judge_global(&request, &webhooks.place, webhooks.has_global_api);
-    let verdict = of_global.unwrap_or_else(|| judge(&request, &webhooks.place, webhooks.is_federated, &view));
+    let verdict = of_global.unwrap_or_else(|| judge(&request, &webhooks.place, webhooks.is_federated, &meshes?));
     Ok(answer(&request, verdict.map(|warnings| (None, warnings))))
 }
 
 async fn label(State(webhooks): State<Arc<Webhooks>>, Json(review): Json<AdmissionReview<DynamicObject>>) -> Answer {
     let request = request_of(review)?;
     Ok(answer(&request, Ok((missing_labels(&request, &webhooks.place), Vec::new()))))
+}
+
+async fn probe(Json(review): Json<AdmissionReview<DynamicObject>>) -> Answer {
+    let mut changes = Changes::default();
+    changes.add(LABELS, json!({PROBE_NAME: "answered"}));
+    Ok(answer(&request_of(review)?, Ok((changes.into_patch(), Vec::new()))))
 }
 
 async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Json<AdmissionReview<Pod>>) -> Answer {
@@ -298,7 +286,7 @@ fn judge_content(kind: Kind, new: &DynamicObject, old: Option<&DynamicObject>, p
 }
 
 /// Validates an object of the zone.
-fn judge(request: &Request, place: &Installation, is_federated: bool, view: &View) -> Verdict {
+fn judge(request: &Request, place: &Installation, is_federated: bool, meshes: &Meshes) -> Verdict {
     // Accept an object whose kind this control plane does not know. The kind may come from a newer version of Ursa.
     let Ok(kind) = request.kind.kind.parse::<Kind>() else {
         return Ok(Vec::new());
@@ -315,8 +303,7 @@ fn judge(request: &Request, place: &Installation, is_federated: bool, view: &Vie
         return refused("it comes from the global control plane, which would restore it: change it there");
     }
     let Some(new) = new else {
-        let (mesh, is_global) = (request.name.as_str(), old.is_some_and(objects::is_global));
-        return match kind == Kind::Mesh && is_person && !is_global && view.list_in(Kind::Dataplane, mesh).next().is_some() {
+        return match is_person && meshes.deletes_used {
             true => refused("proxies are in this mesh: take them out of it first (kubectl get dataplanes --all-namespaces)"),
             false => Ok(Vec::new()),
         };
@@ -331,7 +318,7 @@ fn judge(request: &Request, place: &Installation, is_federated: bool, view: &Vie
         return refused("label kuma.io/managed-by is reserved for resources generated from Services and Pods: remove it");
     }
     // A new object may come before its mesh, as GitOps tools apply them. An object that applies must not leave its mesh by a typing error.
-    let has_mesh = |mesh: &str| ResourceKey::mesh_itself(mesh).is_ok_and(|key| view.get(&key).is_some());
+    let has_mesh = |mesh: &str| meshes.existing.contains(mesh);
     let mesh = objects::mesh(kind, new);
     if is_person && !has_mesh(mesh) && old.is_some_and(|old| has_mesh(objects::mesh(kind, old))) {
         return Err(Refusal::invalid(objects::missing_mesh(mesh)));

@@ -19,8 +19,8 @@ pub struct Config {
     pub account: String,
     /// The Pod's name, for leader election among several replicas. Leave it empty if there is only one Pod.
     pub pod: String,
-    /// The Kubernetes Service through which the API server calls the admission webhooks. Its port 443 must lead to the address in
-    /// `webhooks`.
+    /// The Kubernetes Service of the active Pod. Its port 443 must lead to the address in `webhooks`. The API server calls the webhooks
+    /// through it if the chart has no Service for all replicas.
     pub service: String,
     /// The image of the sidecars that Pods get.
     pub sidecar_image: String,
@@ -82,6 +82,16 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns the name of the chart's Service that leads to the webhooks of all replicas.
+    pub(crate) fn webhook_service(&self) -> String {
+        format!("{}-webhooks", self.service.strip_suffix("-zone-cp").unwrap_or(&self.service))
+    }
+
+    /// Returns the host name of a Service in the installation's namespace.
+    pub(crate) fn host(&self, service: &str) -> String {
+        format!("{service}.{}.svc", self.namespace)
+    }
+
     /// Returns the name of the webhook configurations.
     pub fn webhook_configuration(&self) -> String {
         format!("{}.{}", self.service, self.namespace)

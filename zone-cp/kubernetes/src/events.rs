@@ -95,6 +95,7 @@ fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<Invo
     let reasons = [
         Reason::WebhooksRestored,
         Reason::WebhooksMissing,
+        Reason::WebhooksUnreachable,
         Reason::GlobalObjectsFailed,
         Reason::GlobalResourcesKept,
         Reason::ObjectsUnreadable,

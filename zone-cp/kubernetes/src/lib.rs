@@ -11,7 +11,7 @@
 //! - [`mirror`] reads and writes the Kubernetes objects, to keep them in sync with the zone's store.
 //! - [`zone_objects`] writes the status of the [`user_objects`] ([`progress`]).
 //! - [`global_objects`] sends objects to the global control plane.
-//! - [`admission`] rejects invalid objects; [`webhooks`] keeps its webhooks registered.
+//! - [`admission`] rejects invalid objects, in every replica; [`webhooks`] keeps its webhooks registered, and probes them.
 //! - [`crds`] defines the CRDs.
 //! - [`authority`] stores the CA that proxies trust.
 //! - [`active`] elects the one control plane Pod that runs these tasks and serves requests.
@@ -75,8 +75,8 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Service;
 use kube::{Api, Client, Config as ClientConfig};
 use ursa_model::ZoneName;
-use ursa_plane::Host;
-use ursa_runtime::{lease::within, tasks::ExitStatus};
+use ursa_plane::{Host, HostConfig};
+use ursa_runtime::{lease::within, tasks::ExitStatus, tls::ServerTls};
 
 use self::active::{Active, Candidate};
 pub use self::{
@@ -102,30 +102,94 @@ pub struct Cluster {
     config: Config,
     active: Active,
     restarts: Restarts,
+    server: admission::Server,
+    replica: Replica,
+}
+
+/// The settings that every replica works out before the election.
+struct Replica {
+    place: objects::Installation,
+    sidecar: inject::Sidecar,
+    /// The certificate of the webhooks.
+    tls: ServerTls,
+}
+
+/// Returns the URL at which sidecars call the control plane through a Service.
+fn url(config: &Config, service: &str) -> String {
+    format!("https://{}:5678", config.host(service))
+}
+
+/// Whether the Service [`SERVICE`] selects the active Pod. An older chart creates that Service only if the release is called `ursa`.
+async fn has_service(client: &Client, config: &Config) -> bool {
+    let services: Api<Service> = Api::namespaced(client.clone(), &config.namespace);
+    let Ok(Ok(Some(service))) = within(ASKED, services.get_opt(SERVICE)).await else {
+        return false;
+    };
+    let selector = service.spec.and_then(|spec| spec.selector).unwrap_or_default();
+    selector.get(active::LABEL) == Some(&config.service)
+}
+
+impl Replica {
+    async fn new(client: &Client, config: &Config, host: &HostConfig) -> Result<Self> {
+        let names = [config.host(&config.webhook_service()), config.host(&config.service)];
+        let tls = authority::establish(client, &config.namespace, &host.data_dir.join("tls"), &names).await?;
+        let of_proxies = match (&host.tls.cert_file, &host.tls.key_file) {
+            (Some(cert), Some(key)) => ServerTls::from_files(cert, key, host.tls.ca_file.as_deref())?,
+            _ => tls.clone(),
+        };
+        let place = objects::Installation {
+            namespace: config.namespace.clone(),
+            zone: host.zone.clone().unwrap_or_default(),
+        };
+        let service = if has_service(client, config).await { SERVICE } else { &config.service };
+        let sidecar = inject::Sidecar {
+            image: config.sidecar_image.clone(),
+            control_plane: url(config, service),
+            zone: place.zone.clone(),
+            spire: config.spire,
+            cni: config.cni,
+            resources: config.sidecar_resources.clone(),
+            init_resources: config.init_resources.clone(),
+            ca_pem: of_proxies.ca_pem().to_owned(),
+        };
+        Ok(Self { place, sidecar, tls })
+    }
 }
 
 impl Cluster {
-    /// Connects with the Pod's ServiceAccount, and waits until this Pod is the active one. Then restores the control plane's CA into
-    /// `tls_dir`, if the cluster has a stored CA. The inner error means that the process was asked to shut down while it waited.
+    /// Connects with the Pod's ServiceAccount, puts the control plane's CA into the data folder, and starts to serve the webhooks. Then waits
+    /// until this Pod is the active one. The inner error means that the process was asked to shut down while it waited.
     ///
     /// # Errors
-    /// The program does not run in a Pod, the Pod has no account, the cluster denies access, or the diagnostics port is in use.
-    pub fn join<'a>(config: &'a Config, tls_dir: &'a Path, diagnostics: SocketAddr) -> BoxFuture<'a, Result<Result<Self, ExitStatus>>> {
+    /// The program does not run in a Pod, the Pod has no account, the stored CA is damaged, or a port is in use.
+    pub fn join<'a>(config: &'a Config, host: &'a HostConfig, is_federated: bool, diagnostics: SocketAddr) -> BoxFuture<'a, Result<Result<Self, ExitStatus>>> {
         Box::pin(async move {
             let mut client =
                 ClientConfig::incluster().context("kubernetes.enabled: this program does not run in a Pod with a ServiceAccount token")?;
             client.read_timeout = Some(RESPONSE_TIMEOUT);
             let client = Client::try_from(client).context("the client of the Kubernetes API")?;
-            let active = match active::stand_by(Candidate::new(&client, config), diagnostics).await? {
-                Ok(active) => active,
-                Err(ended) => return Ok(Err(ended)),
+            let server = admission::Server::default();
+            let prepare: BoxFuture<'_, Result<Replica>> = Box::pin(async {
+                let replica = Replica::new(&client, config, host).await?;
+                let router = admission::router(&client, config, replica.sidecar.clone(), replica.place.clone(), is_federated);
+                server.start(config.webhooks.address, router, &replica.tls, &host.listeners).await?;
+                Ok(replica)
+            });
+            let elected = active::stand_by(Candidate::new(&client, config), diagnostics, prepare).await?;
+            let (active, replica) = match elected {
+                Ok(elected) => elected,
+                Err(ended) => {
+                    server.stop().await;
+                    return Ok(Err(ended));
+                }
             };
-            authority::restore(&client, &config.namespace, tls_dir).await?;
             Ok(Ok(Self {
                 restarts: Restarts::new(&client, &config.sidecar_image),
                 client,
                 config: config.clone(),
                 active,
+                server,
+                replica,
             }))
         })
     }
@@ -156,10 +220,8 @@ impl Cluster {
         Box::pin(async move {
             self.active.keep(host);
             authority::keep(&self.client, &self.config.namespace, tls_dir, host)?;
-            let place = objects::Installation {
-                namespace: self.config.namespace.clone(),
-                zone: zone.to_string(),
-            };
+            webhooks::start(&self.client, &self.config, self.replica.tls.ca_pem(), zone, self.active.until(), host);
+            let Replica { place, sidecar, .. } = &self.replica;
             let access = watch::Access::of_chart(Path::new(watch::GRANTED_KINDS), zone.as_str(), host.events.clone())?;
             let user_objects = mirror::start(&self.client, &access, place.clone(), self.active.until(), host).await?;
             zone_objects::start(&self.client, place.clone(), user_objects.clone(), host);
@@ -172,23 +234,11 @@ impl Cluster {
                 host,
             );
             multi_cluster::start(&self.client, &access, place.clone(), is_federated, host);
-            let own = |service: &str| format!("https://{service}.{}.svc:5678", self.config.namespace);
-            let addresses = [own(&self.config.service), own(SERVICE)];
+            let addresses = [url(&self.config, &self.config.service), url(&self.config, SERVICE)];
             let checks = checks::start(&self.client, &access, &self.config.namespace, host);
             pods::start(&self.client, &access, place.clone(), &addresses, checks, self.restarts(), host);
             events::start(&self.client, place.clone(), self.config.service.clone(), host);
             service_routes::start(&self.client, &access, place.clone(), host);
-            let address = own(if self.has_service().await { SERVICE } else { &self.config.service });
-            let sidecar = inject::Sidecar {
-                image: self.config.sidecar_image.clone(),
-                control_plane: address,
-                zone: zone.to_string(),
-                spire: self.config.spire,
-                cni: self.config.cni,
-                resources: self.config.sidecar_resources.clone(),
-                init_resources: self.config.init_resources.clone(),
-                ca_pem: host.tls.ca_pem().to_owned(),
-            };
             gateways::start(
                 &self.client,
                 &access,
@@ -197,29 +247,21 @@ impl Cluster {
                 sidecar.clone(),
                 host,
             );
-            admission::serve(&self.client, &self.config, sidecar, place, is_federated, host).await?;
-            webhooks::start(&self.client, &self.config, zone, self.active.until(), host);
             Ok(())
         })
     }
 
-    /// Whether the Service [`SERVICE`] selects the active Pod. An older chart creates that Service only if the release is called `ursa`.
-    async fn has_service(&self) -> bool {
-        let services: Api<Service> = Api::namespaced(self.client.clone(), &self.config.namespace);
-        let Ok(Ok(Some(service))) = within(ASKED, services.get_opt(SERVICE)).await else {
-            return false;
-        };
-        let selector = service.spec.and_then(|spec| spec.selector).unwrap_or_default();
-        selector.get(active::LABEL) == Some(&self.config.service)
-    }
-
-    /// Makes the Service select this Pod. Call it once all servers listen.
-    pub fn serving(&self, host: &Host) {
+    /// Makes the Service select this Pod, and starts to probe the webhooks. Call it once all servers listen.
+    pub fn serving(&self, host: &Host, zone: &ZoneName) {
+        webhooks::probe::start(&self.client, &self.config, zone, host);
         self.active.show(host);
     }
 
-    /// Releases the Lease, so that another Pod can take over. Call it after everything has stopped.
+    /// Releases the Lease, so that another Pod can take over, and stops the webhooks. Call it after everything else has stopped.
     pub fn release(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.active.release())
+        Box::pin(async {
+            self.active.release().await;
+            self.server.stop().await;
+        })
     }
 }

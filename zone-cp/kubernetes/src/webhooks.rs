@@ -1,21 +1,24 @@
 //! Keeps the webhooks of [`super::admission`] registered. The Helm chart defines both webhook configurations without any webhooks. So
-//! `kubectl replace` with the chart's manifests removes the webhooks, and the API server then creates Pods without sidecars.
+//! `kubectl replace` with the chart's manifests removes the webhooks, and new Pods then get no sidecar.
 //!
 //! Invariants:
 //! - After the first write, the configuration is written again only if a webhook is missing or no longer points to this control plane.
 //!   Changes to selectors and other settings are left alone, because AKS extends every `namespaceSelector` and would undo each correction
 //!   (<https://github.com/Azure/AKS/issues/1771>).
+//! - The webhooks lead to all replicas while the chart has a Service for that. Otherwise they lead to the active Pod, also during a
+//!   rollback to an older chart.
 //! - Only the Pod that holds the Lease restores webhooks. It backs off if it has to restore them repeatedly.
 //! - A deleted webhook configuration is reported, but never recreated. A recreated one would outlive `helm uninstall`, and block all new
 //!   Pods of the mesh.
 
+pub(super) mod probe;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use k8s_openapi::{api::admissionregistration::v1::ValidatingWebhook, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::{api::{admissionregistration::v1::ValidatingWebhook, core::v1::Service}, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{
     Api, Client, Error,
     api::{ApiResource, DynamicObject, Patch, PatchParams},
@@ -38,7 +41,7 @@ use ursa_state::events::{Reason, Recorder, Report, Subject};
 
 use super::{
     MANAGER, admission,
-    watch::{Access, Watch},
+    watch::{Access, Update, Watch},
 };
 use crate::Config;
 
@@ -55,8 +58,11 @@ const DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from
 const CALM: Duration = Duration::from_secs(120);
 
 /// Registers the webhooks, and keeps them registered. `lease` is the deadline until which this Pod may write, or `None` for no limit.
-pub(super) fn start(client: &Client, config: &Config, zone: &ZoneName, lease: Option<watch::Receiver<Deadline>>, host: &Host) {
-    for (kind, wanted) in admission::registrations(config, host.tls.ca_pem()) {
+pub(super) fn start(client: &Client, config: &Config, ca_pem: &str, zone: &ZoneName, lease: Option<watch::Receiver<Deadline>>, host: &Host) {
+    let has_service = follow_service(client, config, host);
+    let [to_active, to_all] = [&config.service, &config.webhook_service()].map(|service| admission::registrations(config, service, ca_pem));
+    for ((kind, to_active), (_, to_all)) in to_active.into_iter().zip(to_all) {
+        let wanted = Registration { to_active, to_all, has_service: has_service.clone() };
         let keeper = Reconciler::new(client, kind, wanted, zone.as_str(), lease.clone(), host.events.clone());
         // Delay readiness: users create Pods as soon as this Pod is ready, and those need sidecars.
         let starting = host.readiness.guard("webhooks");
@@ -65,12 +71,47 @@ pub(super) fn start(client: &Client, config: &Config, zone: &ZoneName, lease: Op
     }
 }
 
+/// Starts the watch for [`Registration::has_service`].
+fn follow_service(client: &Client, config: &Config, host: &Host) -> watch::Receiver<Option<bool>> {
+    let services = Watch::<Service> {
+        what: "Service".into(),
+        api: Api::namespaced(client.clone(), &config.namespace),
+        labels: Some("app.kubernetes.io/name=ursa-zone".into()),
+        name: Some(config.webhook_service()),
+        access: Access::default(),
+    };
+    let exists = |update: Update<Service>| match update {
+        Update::Listed(all, _) => !all.is_empty(),
+        Update::Applied(_) => true,
+        Update::Deleted(_) => false,
+    };
+    let (publisher, has_service) = watch::channel(None);
+    host.tasks.spawn("webhooks-service", OnExit::Ignore, |cancel| async move {
+        let (to, mut updates) = mpsc::channel(8);
+        let publish = async {
+            while let Some(exists) = updates.recv().await {
+                publisher.send_replace(Some(exists));
+            }
+        };
+        futures::future::join(services.run(to, exists, cancel), publish).await;
+    });
+    has_service
+}
+
+/// The two forms of one webhook configuration, which differ in their Service.
+struct Registration {
+    to_active: Value,
+    to_all: Value,
+    /// Whether the Service of all replicas exists. `None` until that is known.
+    has_service: watch::Receiver<Option<bool>>,
+}
+
 /// Keeps one webhook configuration registered.
 struct Reconciler {
     api: Api<DynamicObject>,
     kind: &'static str,
     name: String,
-    wanted: Value,
+    wanted: Registration,
     zone: Subject,
     lease: Option<watch::Receiver<Deadline>>,
     events: Recorder,
@@ -122,7 +163,7 @@ impl Reconciler {
     fn new(
         client: &Client,
         kind: &'static str,
-        wanted: Value,
+        wanted: Registration,
         zone: &str,
         lease: Option<watch::Receiver<Deadline>>,
         events: Recorder,
@@ -131,7 +172,7 @@ impl Reconciler {
         Self {
             api: Api::all_with(client.clone(), &resource),
             kind,
-            name: Configuration::of(&wanted).metadata.name.unwrap_or_default(),
+            name: Configuration::of(&wanted.to_all).metadata.name.unwrap_or_default(),
             wanted,
             zone: Subject::zone(zone),
             lease,
@@ -163,6 +204,7 @@ impl Reconciler {
     }
 
     async fn keep(mut self, mut changes: mpsc::Receiver<()>, starting: ReadinessGuard, cancel: &CancellationToken) {
+        let _is_known = within(TIMEOUT, self.wanted.has_service.wait_for(Option::is_some)).await.is_ok();
         let mut starting = Some(starting);
         let mut ticker = heartbeat::every(CHECK_INTERVAL, cancel);
         let (mut retry, mut pause) = (Backoff::new(DELAYS.0, DELAYS.1), Backoff::new(DELAYS.0, DELAYS.1));
@@ -198,6 +240,7 @@ impl Reconciler {
                 biased;
                 () = cancel.cancelled() => return,
                 Some(()) = changes.recv() => {}
+                Ok(()) = self.wanted.has_service.changed() => {}
                 () = passed(grace.as_ref().filter(|grace| !grace.has_passed())) => {}
                 _ = retry.wait(cancel), if !is_done => {}
                 _ = ticker.tick(), if is_done => {}
@@ -209,10 +252,14 @@ impl Reconciler {
     async fn check(&mut self) -> Outcome {
         let found = within(TIMEOUT, self.api.get_opt(&self.name)).await;
         let deleted = || Outcome::Failed("does not exist: run `helm upgrade` for the zone's chart".into());
+        let has_service = *self.wanted.has_service.borrow_and_update() == Some(true);
+        let Registration { to_active, to_all, .. } = &self.wanted;
+        let (wanted, other) = if has_service { (to_all, to_active) } else { (to_active, to_all) };
+        let only_moves = matches!(&found, Ok(Ok(Some(object))) if is_intact(&object.data, other));
         let is_deleted = matches!(found, Ok(Ok(None)));
         if self.is_registered {
             match found {
-                Ok(Ok(Some(object))) if is_intact(&object.data, &self.wanted) => return Outcome::Intact,
+                Ok(Ok(Some(object))) if is_intact(&object.data, wanted) => return Outcome::Intact,
                 Ok(Ok(Some(_))) if self.lease.as_ref().is_some_and(|lease| lease.borrow().has_passed()) => return Outcome::Unknown,
                 Ok(Ok(Some(_))) => {}
                 Ok(Ok(None)) => return deleted(),
@@ -220,9 +267,9 @@ impl Reconciler {
                 _ => return Outcome::Unknown,
             }
         }
-        let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(&self.wanted));
+        let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(wanted));
         match within(TIMEOUT, self.api.patch(&self.name, &params, &patch)).await {
-            Ok(Ok(_)) if std::mem::replace(&mut self.is_registered, true) => Outcome::Restored,
+            Ok(Ok(_)) if std::mem::replace(&mut self.is_registered, true) && !only_moves => Outcome::Restored,
             Ok(Ok(_)) => Outcome::Intact,
             _ if is_deleted => deleted(),
             Ok(Err(error)) if self.is_registered || is_refused(&error) => Outcome::Failed(format!("cannot be written: {}", Chain(&error))),
@@ -237,7 +284,7 @@ impl Reconciler {
     fn report(&self, reason: Reason, what: &str) {
         let effect = match (self.kind.starts_with("Mutating"), reason) {
             (true, Reason::WebhooksRestored) => "Restart the Pods that were created in between: they may have no sidecar",
-            (true, _) => "Without its webhooks, new Pods get no sidecar",
+            (true, _) => "Without its webhooks, new Pods of the mesh are refused, or get no sidecar",
             (false, Reason::WebhooksRestored) => "Policies that were written in between were not validated on admission",
             (false, _) => "Without its webhooks, the API server accepts invalid policies",
         };

@@ -118,10 +118,11 @@ fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatu
             events: config.events.clone(),
             login: config.login.clone(),
             links: config.links.clone(),
+            listeners: Default::default(),
             addresses: vec![config.api.address, config.dp_server.address],
         };
         let cluster = match config.kubernetes.enabled {
-            true => match Cluster::join(&config.kubernetes, &config.data_dir.join("tls"), config.diagnostics.address).await? {
+            true => match Cluster::join(&config.kubernetes, &host_config, config.is_federated(), config.diagnostics.address).await? {
                 Ok(cluster) => Some(cluster),
                 Err(ended) => return Ok(ended),
             },
@@ -270,7 +271,7 @@ async fn serve(
     }
     serving.ready();
     if let Some(cluster) = cluster {
-        cluster.serving(host);
+        cluster.serving(host, &zone);
     }
     info!(%zone, api = %config.api.address, proxies = %config.dp_server.address, "the zone control plane is ready");
     Ok(())

@@ -1,3 +1,4 @@
 //! Tests that take minutes, or need a special cluster. `make nightly` runs them.
 mod two_nodes;
 mod upgrades;
+mod webhooks;

@@ -98,6 +98,9 @@ impl Cluster {
         wait("the API server asks the zone, which chaos-tests/cluster/run.sh installs")
             .until(check)
             .await;
+        // A standby Pod serves the webhooks too.
+        let stays = |pods: &[k8s_openapi::api::core::v1::Pod]| pods.iter().any(|pod| pod.metadata.deletion_timestamp.is_none());
+        super::objects::wait_for_list(&self.system().api(), "ursa.io/active", "a Pod of the zone is active", stays).await;
     }
 
     /// Returns the REST API of the global control plane.

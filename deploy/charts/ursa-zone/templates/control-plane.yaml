@@ -88,7 +88,8 @@ spec:
         - { name: webhooks, containerPort: {{ include "webhookPort" . }} }
       # A drain evicts this Pod together with others. It must first tell their callers, because the next Pod needs longer to take over than they need to stop.
       lifecycle: { preStop: { sleep: { seconds: 5 } } }
-      readinessProbe: { httpGet: { path: /ready, port: diagnostics }, periodSeconds: 1, timeoutSeconds: 2, failureThreshold: 2 }
+      # A standby Pod that takes over must stay in the webhooks' Service while it loads.
+      readinessProbe: { httpGet: { path: /ready, port: diagnostics }, periodSeconds: 1, timeoutSeconds: 2, failureThreshold: 10 }
       livenessProbe: { httpGet: { path: /healthy, port: diagnostics }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
       resources: {{- toYaml .Values.controlPlane.resources | nindent 8 }}
       securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }

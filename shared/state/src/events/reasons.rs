@@ -140,6 +140,8 @@ reasons! {
     WebhooksRestored: Warning,
     /// A zone cannot register its Kubernetes admission webhooks, so new Pods may get no sidecar.
     WebhooksMissing: Warning,
+    /// The Kubernetes API server cannot call a zone's admission webhooks, so it refuses new Pods of the mesh.
+    WebhooksUnreachable: Warning,
     /// A zone cannot send Kubernetes objects with the label `ursa.io/scope: global` to the global control plane.
     GlobalObjectsFailed: Warning,
     /// The global control plane keeps some resources, although their Kubernetes objects no longer exist in the cluster that owns them.

@@ -10,7 +10,7 @@ use k8s_openapi::{
 };
 use serde_json::{Value, json};
 
-use super::{INJECT, LABEL, OF_OPENSHIFT, VALIDATE};
+use super::{INJECT, LABEL, OF_OPENSHIFT, PROBE, PROBE_NAME, VALIDATE};
 use crate::{
     Config,
     inject::{DISABLED, ENABLED, INJECTION, SIDECAR},
@@ -50,11 +50,11 @@ fn condition(name: &str, expression: String) -> Option<Vec<MatchCondition>> {
     Some(vec![MatchCondition { name, expression }])
 }
 
-/// Builds the two webhook configurations, each with its kind.
-pub(crate) fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Value); 2] {
+/// Builds the two webhook configurations, each with its kind. The API server calls the webhooks through `service`.
+pub(crate) fn registrations(config: &Config, service: &str, ca_pem: &str) -> [(&'static str, Value); 2] {
     let client = |path: &str| WebhookClientConfig {
         service: Some(ServiceReference {
-            name: config.service.clone(),
+            name: service.to_owned(),
             namespace: config.namespace.clone(),
             path: Some(path.into()),
             port: Some(443),
@@ -89,6 +89,12 @@ pub(crate) fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Va
         match_conditions: not_ours,
         ..mutating("label.ursa.io", LABEL, "Ignore", 5)
     };
+    // The policy `Fail` makes the API server tell the probe why it cannot call the webhook.
+    let probing = MutatingWebhook {
+        rules: rule("kuma.io", "v1alpha1", "meshtimeouts", &["CREATE"]),
+        object_selector: selector(vec![label(PROBE_NAME, "Exists", &[])]),
+        ..mutating(PROBE_NAME, PROBE, "Fail", 5)
+    };
     // Skip sidecar injection in `kube-system` and this control plane's own namespace, whatever their labels. Otherwise the control
     // plane's first Pod could not be created, because nothing would serve the webhook yet.
     let others = label("kubernetes.io/metadata.name", "NotIn", &["kube-system", &config.namespace]);
@@ -122,7 +128,7 @@ pub(crate) fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Va
     };
     let mutating = MutatingWebhookConfiguration {
         metadata,
-        webhooks: Some(vec![of_namespaces, of_pods, labelling, of_copies]),
+        webhooks: Some(vec![of_namespaces, of_pods, labelling, of_copies, probing]),
     };
     [
         (ValidatingWebhookConfiguration::KIND, json!(validating)),

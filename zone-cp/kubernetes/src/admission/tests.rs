@@ -2,7 +2,6 @@
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use kube::core::{Selector, SelectorExt};
-use ursa_state::{Changeset, Command, Expect, Op, Put, RequestId, State};
 
 use super::*;
 use crate::inject::{DISABLED, INJECTION};
@@ -34,7 +33,7 @@ fn review_by(user: &str, operation: &str, object: &Value, old: &Value) -> Verdic
         "kind": {"group": "kuma.io", "version": "v1alpha1", "kind": "MeshTimeout"}, "operation": operation,
         "userInfo": {"username": user}, "object": object, "oldObject": old,
     }));
-    judge(&request, &place, true, State::default().view())
+    judge(&request, &place, true, &Meshes::default())
 }
 
 #[test]
@@ -49,7 +48,7 @@ fn every_bad_document_is_refused_in_the_zone_and_as_a_global_object() {
                     object
                 };
                 let request = request(json!({"kind": {"kind": row.kind.name()}, "object": scoped(new), "oldObject": old.map(scoped)}));
-                judge_global(&request, &place, true).unwrap_or_else(|| judge(&request, &place, false, State::default().view()))
+                judge_global(&request, &place, true).unwrap_or_else(|| judge(&request, &place, false, &Meshes::default()))
             };
             let (why, is_name) = (&row.why, row.field == "name");
             assert_eq!(review(&row.good, None).is_ok(), !is_name, "{why}");
@@ -87,32 +86,36 @@ fn a_mistaken_annotation_is_refused_if_it_loses_a_protection() {
     }
 }
 
-#[test]
-fn an_object_cannot_move_to_a_mesh_that_does_not_exist() {
-    let put = Put {
-        key: ResourceKey::mesh_itself("default").unwrap(),
-        labels: ursa_model::Labels::new(),
-        spec: json!({}),
-        status: None,
-        owner: None,
-        expect: Expect::Any,
-    };
-    let mut state = State::default();
-    let set = Changeset::atomic(RequestId::default(), ursa_model::Timestamp(1), vec![Op::Put(put)]);
-    assert_eq!(state.apply(1, &Command::Change(set)).rejected, None);
+/// Judges a request in a cluster that answers each list with `items`, or never if there are none.
+async fn review_in_cluster(fields: Value, items: Option<Value>) -> Verdict {
+    let list = items.map(|items| (200, json!({"metadata": {}, "items": items}).to_string()));
+    let (client, request, place) = (crate::watch::tests::client(Vec::from_iter(list)), request(fields), objects::tests::place());
+    judge(&request, &place, false, &Meshes::read(&client, &request, &place).await?)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_cannot_move_to_a_mesh_that_does_not_exist() {
     let object = |mesh: &str| {
         json!({"metadata": {"name": "slow", "namespace": "shop", "labels": {"kuma.io/mesh": mesh}},
                 "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}})
     };
-    let review = |new: &str, old: Option<&str>| {
-        let request = request(json!({"kind": {"kind": "MeshTimeout"}, "object": object(new), "oldObject": old.map(object)}));
-        judge(&request, &objects::tests::place(), true, state.view())
+    let review = |new: &str, old: Option<&str>, answers: bool| {
+        let fields = json!({"kind": {"kind": "MeshTimeout"}, "object": object(new), "oldObject": old.map(object)});
+        Box::pin(review_in_cluster(fields, answers.then(|| json!([{"metadata": {"name": "default"}}]))))
     };
-    assert_eq!(
-        review("defualt", Some("default")),
-        Err(Refusal::invalid(objects::missing_mesh("defualt")))
-    );
-    assert!(review("later", None).is_ok() && review("default", Some("defualt")).is_ok());
+    assert_eq!(review("defualt", Some("default"), true).await, Err(Refusal::invalid(objects::missing_mesh("defualt"))));
+    assert_eq!(review("defualt", Some("default"), false).await.unwrap_err().code, 503);
+    assert!(review("default", Some("defualt"), true).await.is_ok());
+    assert!(review("later", None, false).await.is_ok() && review("default", Some("default"), false).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mesh_with_proxies_cannot_be_deleted() {
+    let deletion = json!({"kind": {"kind": "Mesh"}, "operation": "DELETE", "oldObject": {"metadata": {"name": "shop"}}});
+    for (proxies, code) in [(Some(json!([{"metadata": {"name": "web"}}])), Some(403)), (Some(json!([])), None), (None, Some(503))] {
+        let verdict = Box::pin(review_in_cluster(deletion.clone(), proxies)).await;
+        assert_eq!(verdict.err().map(|refusal| refusal.code), code);
+    }
 }
 
 #[test]
@@ -171,7 +174,7 @@ fn a_global_object_needs_a_token_and_keeps_its_scope() {
 #[test]
 fn nobody_asks_about_the_pods_that_this_control_plane_needs() {
     let config = Config::default();
-    let [_, (_, mutating)] = registrations(&config, "PEM");
+    let [_, (_, mutating)] = registrations(&config, "webhooks", "PEM");
     let webhooks = mutating["webhooks"].as_array().unwrap();
     let of_pods: Vec<&Value> = webhooks
         .iter()
@@ -204,7 +207,7 @@ fn a_template_that_cannot_be_filled_in_is_refused_where_it_is_new() {
             "kind": {"group": "kuma.io", "version": "v1alpha1", "kind": "MeshIdentity"}, "operation": operation,
             "userInfo": {"username": "kubernetes-admin"}, "object": new, "oldObject": old,
         }));
-        judge(&request, &place, true, State::default().view())
+        judge(&request, &place, true, &Meshes::default())
     };
     assert!(review("CREATE", identity("Workload"), Value::Null).is_ok());
     let Refusal { code, message } = review("CREATE", identity("Worklaod"), Value::Null).unwrap_err();
@@ -262,7 +265,7 @@ fn a_person_is_told_what_is_wrong() {
 
 #[test]
 fn the_api_server_does_not_ask_about_a_pod_that_opts_out() {
-    let [_, (_, mutating)] = registrations(&Config::default(), "PEM");
+    let [_, (_, mutating)] = registrations(&Config::default(), "webhooks", "PEM");
     let mutating: MutatingWebhookConfiguration = serde_json::from_value(mutating).unwrap();
     let blocks = |labels: &[(&str, &str)]| {
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();

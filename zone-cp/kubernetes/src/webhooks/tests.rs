@@ -31,9 +31,13 @@ impl Server {
     }
 }
 
-fn wanted() -> Value {
-    let [_, (_, mutating)] = admission::registrations(&Config::default(), "PEM");
+fn through(service: &str) -> Value {
+    let [_, (_, mutating)] = admission::registrations(&Config::default(), service, "PEM");
     mutating
+}
+
+fn wanted() -> Value {
+    through("all")
 }
 
 async fn answer(server: &watch::Sender<Server>, request: Request<Body>) -> (u16, Value) {
@@ -82,6 +86,7 @@ struct Zone {
     server: Arc<watch::Sender<Server>>,
     lease: watch::Sender<Deadline>,
     reports: mpsc::Receiver<Report>,
+    has_service: watch::Sender<Option<bool>>,
     _tasks: JoinSet<()>,
 }
 
@@ -106,13 +111,16 @@ impl Zone {
         });
         let (events, reports) = Recorder::new();
         let (lease, until) = watch::channel(Deadline::after(HOUR * 24));
-        let keeper = Reconciler::new(&Client::new(service, "default"), KIND, wanted(), "east", Some(until), events);
+        let has_service = watch::Sender::new(Some(true));
+        let forms = Registration { to_active: through("active"), to_all: wanted(), has_service: has_service.subscribe() };
+        let keeper = Reconciler::new(&Client::new(service, "default"), KIND, forms, "east", Some(until), events);
         let mut tasks = JoinSet::new();
         tasks.spawn(keeper.run(Readiness::new().guard("webhooks"), CancellationToken::new()));
         Self {
             server,
             lease,
             reports,
+            has_service,
             _tasks: tasks,
         }
     }
@@ -237,4 +245,16 @@ async fn only_the_holder_of_the_lease_restores_webhooks() {
     assert!(!zone.gets_webhooks().await);
     zone.lease.send_replace(Deadline::after(HOUR));
     assert!(zone.gets_webhooks().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_webhooks_follow_the_service_of_all_replicas_at_once_and_without_a_warning() {
+    let mut zone = Zone::start(&[]);
+    let mut server = zone.server.subscribe();
+    for (exists, service) in [(true, "all"), (false, "active"), (true, "all")] {
+        zone.has_service.send_replace(Some(exists));
+        let wanted = Some(through(service)["webhooks"].clone());
+        assert!(within(GRACE, server.wait_for(|server| server.webhooks == wanted)).await.is_ok(), "{service}");
+    }
+    assert!(within(HOUR, zone.reports.recv()).await.is_err());
 }

@@ -49,6 +49,7 @@ async fn emptied_webhooks_are_restored_and_a_deleted_object_is_reported() {
             &format!("MutatingWebhookConfiguration {name} does not exist"),
         )
         .await;
+    patched_pod.refused("webhooks are not registered").await;
     Command::new("kubectl create -f -").stdin(&mutating).run().await;
     patched_pod.prints(PATCHED_LIMIT).await;
 }
