@@ -154,9 +154,7 @@ impl Reconciler {
         for gateway in &mut translated.gateways {
             let uid = gateway.object.uid().unwrap_or_default();
             let before = self.applied.remove(&uid);
-            let is_there = [Type::Deployment, Type::Service]
-                .iter()
-                .all(|kind| gateway.made(inventory, *kind).is_some());
+            let is_there = gateway.workload.iter().all(|(kind, _)| *kind == Type::ServiceAccount || gateway.made(inventory, *kind).is_some());
             if !is_there || before.as_ref() != Some(&gateway.workload) {
                 gateway.failure = self.apply(gateway).await.err().map(|error| error.to_string());
             }
@@ -169,7 +167,7 @@ impl Reconciler {
         for (kind, object) in &translated.abandoned {
             let api = self.api(*kind, object);
             if let Err(error) = api.delete(&object.name_any(), &DeleteParams::default()).await {
-                warn!(name = object.name_any(), error = %Chain(&error), "an object of a Gateway of another class could not be deleted");
+                warn!(name = object.name_any(), error = %Chain(&error), "an unused object of a Gateway could not be deleted");
                 is_done = false;
             }
         }

@@ -127,7 +127,7 @@ pub(super) struct Injection {
     pub(super) warnings: Vec<String>,
 }
 
-/// Returns the mesh that the first label [`MESH`] names. `objects` has the metadata of a Pod, and then that of its namespace.
+/// Returns the mesh that the first label [`MESH`] names. `objects` has the metadata of a Pod or Gateway, and then that of its namespace.
 ///
 /// # Errors
 /// Kuma 2 would choose another mesh, by an annotation. Source: Kuma, `MeshOfByLabelOrAnnotation`.
@@ -137,7 +137,7 @@ pub(super) fn chosen_mesh<'a>(objects: &[&'a kube::api::ObjectMeta]) -> Result<&
     let mut unlabelled = objects.iter().take_while(|object| label(object).is_none());
     match unlabelled.find_map(|object| object.annotations.as_ref()?.get(MESH).filter(|meant| !meant.is_empty())) {
         Some(meant) if meant != mesh => Err(format!(
-            "the Pod or its namespace has the annotation `{MESH}: {meant}`, but would join mesh {mesh}: make the annotation a label, or remove it"
+            "it or its namespace has the annotation `{MESH}: {meant}`, but would join mesh {mesh}: make the annotation a label, or remove it"
         )),
         _ => Ok(mesh),
     }

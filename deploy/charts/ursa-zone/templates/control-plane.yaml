@@ -16,7 +16,7 @@ data:
   config.yaml: |
     {{- include "settings" . | nindent 4 }}
   # rbac.yaml grants these kinds, and older charts did not. The control plane waits for their lists: zone-cp/kubernetes/src/watch/access.rs.
-  granted-kinds: Node EndpointSlice HTTPRoute GRPCRoute ReferenceGrant ServiceExport ServiceImport MutatingWebhookConfiguration ValidatingWebhookConfiguration
+  granted-kinds: Node EndpointSlice HTTPRoute GRPCRoute ReferenceGrant ServiceExport ServiceImport MutatingWebhookConfiguration ValidatingWebhookConfiguration PodDisruptionBudget
 ---
 apiVersion: apps/v1
 kind: Deployment

@@ -42,6 +42,7 @@ metadata:
 rules:
   - { apiGroups: [""], resources: [secrets], verbs: [list, watch] }
   - { apiGroups: [""], resources: [services, serviceaccounts], verbs: [get, create, patch, delete] }
+  - { apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, list, watch, create, patch, delete] }
   - { apiGroups: [apps], resources: [deployments], verbs: [get, list, watch, create, patch, delete] }
 {{- range ternary (list "*") . (has "*" .) }}
 ---

@@ -42,6 +42,7 @@ pub(super) enum Type {
     /// A TLS Secret. The inventory stores it as `{"data": ..}`, which is the spec of a mesh Secret, or as `{"problem": ..}` if it is invalid.
     Secret,
     Deployment,
+    Budget,
     /// A ServiceAccount. This controller writes them, but does not watch them.
     ServiceAccount,
 }
@@ -62,6 +63,7 @@ impl Type {
             Self::EndpointSlice => ["discovery.k8s.io", "v1", "EndpointSlice", "endpointslices"],
             Self::Secret => ["", "v1", "Secret", "secrets"],
             Self::Deployment => ["apps", "v1", "Deployment", "deployments"],
+            Self::Budget => ["policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets"],
             Self::ServiceAccount => ["", "v1", "ServiceAccount", "serviceaccounts"],
         }
     }
@@ -94,7 +96,7 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    /// Starts the watches. Secrets and Deployments are read only in `namespaces`.
+    /// Starts the watches. Secrets, Deployments and disruption budgets are read only in `namespaces`.
     pub(super) fn follow(client: &Client, access: &Access, namespaces: &[String], to: &mpsc::Sender<InventoryUpdate>, host: &Host) -> Self {
         let everywhere = [Type::Class, Type::Gateway, Type::Grant, Type::Namespace, Type::Service]
             .into_iter()
@@ -105,7 +107,9 @@ impl Inventory {
             true => vec![None],
             false => namespaces.iter().map(Some).collect(),
         };
+        let lacks_budgets = access.may_lack_permission(Type::Budget.kind());
         for namespace in namespaces {
+            watches.extend((!lacks_budgets).then_some((Type::Budget, namespace, None)));
             watches.extend([(Type::Secret, namespace, None), (Type::Deployment, namespace, Some(OWNER))]);
         }
         for (number, (kind, namespace, labels)) in watches.iter().copied().enumerate() {
@@ -130,7 +134,7 @@ impl Inventory {
                 .filter_map(|(number, (_, namespace, _))| Some((number, namespace.cloned()?)))
                 .collect(),
             watches: watches.into_iter().map(|(kind, ..)| (kind, None)).collect(),
-            missing: BTreeSet::new(),
+            missing: BTreeSet::from_iter(lacks_budgets.then_some(Type::Budget)),
         }
     }
 
@@ -155,6 +159,11 @@ impl Inventory {
             }
             Update::Applied(object) => {
                 let name = name(&object);
+                // The status of a budget changes with each of its Pods, and does not matter here.
+                let is_same = |known: &DynamicObject| known.data["spec"] == object.data["spec"] && known.labels() == object.labels();
+                if kind == Type::Budget && objects.get(&name).is_some_and(is_same) {
+                    return false;
+                }
                 let was_there = objects.remove(&name).is_some();
                 let is_there = kept(kind, *object).map(|object| objects.insert(name, object)).is_some();
                 was_there || is_there

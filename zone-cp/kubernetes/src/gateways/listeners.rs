@@ -16,7 +16,7 @@ use ursa_model::{
     },
 };
 
-use super::{
+use super::{settings::HTTP3, 
     inventory::{Inventory, Type},
     translate::Context,
 };
@@ -28,9 +28,6 @@ use crate::{
     inject::READINESS,
     routes::{ConditionFailure, Referrer},
 };
-
-/// Key in `tls.options`. The value `true` enables HTTP/3.
-const HTTP3: &str = "ursa.io/http3";
 
 pub(super) struct Listener {
     /// The listener in the form of the MeshGateway.

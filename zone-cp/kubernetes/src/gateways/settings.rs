@@ -12,8 +12,8 @@ use super::{
     translate::Zone,
 };
 use crate::{
-    gateway_api::gateway::{GatewayOptions, GatewaySpec, Infrastructure},
-    inject::MESH,
+    gateway_api::gateway::{GatewayOptions, GatewaySpec, Infrastructure, ListenerSpec},
+    inject::{MESH, chosen_mesh},
     routes::ConditionFailure,
 };
 
@@ -23,6 +23,8 @@ const CLIENT_ADDRESS: &str = "ursa.io/client-address";
 const PATHS: &str = "ursa.io/paths";
 const UNDERSCORES: &str = "ursa.io/keep-underscore-headers";
 const UPGRADES: &str = "ursa.io/upgrades";
+/// Key in a listener's `tls.options`. The value `true` enables HTTP/3.
+pub(super) const HTTP3: &str = "ursa.io/http3";
 const SERVICE_TYPE: &str = "ursa.io/service-type";
 const SERVICE_TYPES: [&str; 3] = ["LoadBalancer", "NodePort", "ClusterIP"];
 
@@ -84,12 +86,17 @@ impl Settings {
             .as_ref()
             .or_else(|why| invalid(format!("spec cannot be read: {why}")))?;
         unsupported(options)?;
+        if gateway.annotations().contains_key(HTTP3) {
+            return invalid(format!("{HTTP3} is no annotation: move it to tls.options of a listener"));
+        }
+        spec.listeners.0.iter().filter_map(|listener| listener.read.as_ref().ok()).try_for_each(check_tls_options)?;
         let of_namespace = inventory.get(Type::Namespace, "", &namespace);
-        let mesh = [Some(gateway), of_namespace]
-            .into_iter()
-            .flatten()
-            .find_map(|object| object.labels().get(MESH));
-        let mesh = mesh.map_or("default", String::as_str);
+        let objects = Vec::from_iter([gateway].into_iter().chain(of_namespace).map(|object| &object.metadata));
+        let mesh = chosen_mesh(&objects).or_else(invalid)?;
+        let Infrastructure { labels, annotations, .. } = &options.infrastructure;
+        if [labels, annotations].iter().any(|all| all.get(MESH).is_some_and(|meant| meant != mesh)) {
+            return invalid(format!("{MESH} in spec.infrastructure chooses no mesh: make it a label of the Gateway"));
+        }
         if !ResourceKey::mesh_itself(mesh).is_ok_and(|key| view.get(&key).is_some()) {
             return Err(ConditionFailure(
                 "Pending",
@@ -125,6 +132,20 @@ fn unsupported(options: &GatewayOptions) -> Result<(), ConditionFailure> {
     }
     if !options.tls.is_empty() {
         return invalid("spec.tls is not supported: this gateway neither requests client certificates nor presents one".into());
+    }
+    Ok(())
+}
+
+/// Refuses the options of Ursa that a listener cannot use. It fails the whole Gateway, which then keeps its last accepted listeners.
+fn check_tls_options(listener: &ListenerSpec) -> Result<(), ConditionFailure> {
+    for (key, value) in listener.tls.options.iter().filter(|(key, _)| key.split('/').next() == Some("ursa.io")) {
+        let why = match (key.as_str(), value.as_str()) {
+            (HTTP3, "true") if listener.protocol != "HTTPS" => "needs the protocol HTTPS".to_owned(),
+            (HTTP3, "true" | "false") => continue,
+            (HTTP3, _) => "must be true or false".to_owned(),
+            _ => format!("is unknown: Ursa has only {HTTP3}"),
+        };
+        return invalid(format!("{key} in tls.options of listener {} {why}", listener.name));
     }
     Ok(())
 }

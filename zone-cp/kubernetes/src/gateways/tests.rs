@@ -313,3 +313,44 @@ fn endpoints_name_the_dataplanes_of_pods_in_their_own_namespace() {
         json!([{"address": "10.96.0.7", "port": 80}])
     );
 }
+
+#[test]
+fn a_mesh_or_an_option_that_would_be_ignored_is_refused_and_the_gateway_keeps_serving() {
+    for (annotations, options, told) in [
+        (json!({"kuma.io/mesh": "bank"}), json!({}), Some("make the annotation a label")),
+        (json!({"ursa.io/http3": "true"}), json!({}), Some("move it to tls.options")),
+        (json!({}), json!({"ursa.io/http3": "yes"}), Some("must be true or false")),
+        (json!({}), json!({"ursa.io/http3": "true"}), Some("needs the protocol HTTPS")),
+        (json!({}), json!({"ursa.io/paths": "Unchanged"}), Some("is unknown")),
+        (json!({"kuma.io/mesh": "default"}), json!({"ursa.io/http3": "false", "example.com/a": "b"}), None),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.put_gateway(json!({}), http());
+        cluster.reconcile();
+        let (before, mut listeners) = (cluster.stored(Kind::MeshGateway), http());
+        listeners[0]["tls"] = json!({"options": options});
+        cluster.put_gateway(annotations, listeners);
+        cluster.reconcile();
+        let accepted = cluster.condition(Type::Gateway, "", "Accepted");
+        assert!(accepted.contains(told.unwrap_or("Accepted: ")), "{accepted}");
+        assert_eq!((before.len(), cluster.stored(Kind::MeshGateway)), (1, before));
+    }
+}
+
+#[test]
+fn a_gateway_has_exactly_one_disruption_budget() {
+    for (namespace, gateway, is_granted, has_own) in [("shop", "edge", true, false), ("shop", "other", true, true), ("bank", "edge", true, true), ("bank", "edge", false, false)] {
+        let mut cluster = Cluster::new();
+        cluster.put_gateway(json!({}), http());
+        let selector = json!({"matchLabels": {"gateway.networking.k8s.io/gateway-name": gateway}});
+        cluster.put(Type::Budget, namespace, "users", json!({"spec": {"selector": selector}}));
+        cluster.put(Type::Budget, "shop", "edge-ursa", json!({"metadata": {"labels": {OWNER: "edge.shop"}}}));
+        let mut inventory = cluster.inventory();
+        if !is_granted {
+            inventory.lose(Type::Budget);
+        }
+        let translated = translate::all(&inventory, cluster.state.view(), &cluster.zone);
+        let is_written = translated.gateways[0].workload.iter().any(|(kind, _)| *kind == Type::Budget);
+        assert_eq!((is_written, translated.abandoned.is_empty()), (has_own, has_own), "{namespace} {gateway}");
+    }
+}

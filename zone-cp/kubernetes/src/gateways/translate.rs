@@ -90,7 +90,8 @@ pub(super) struct Translated<'a> {
     pub(super) ops: Vec<Op>,
     pub(super) gateways: Vec<Gateway<'a>>,
     pub(super) routes: Vec<Route<'a>>,
-    /// The workloads that this controller created for Gateways whose class now belongs to another controller.
+    /// The workloads that this controller created for Gateways whose class now belongs to another controller, and the
+    /// disruption budgets that users have replaced.
     pub(super) abandoned: Vec<(Type, &'a DynamicObject)>,
 }
 
@@ -119,7 +120,7 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
                 gateways.push(Gateway::new(object, settings, spec.listeners, served(object), &context));
             }
             Some(class) if !gateway_api::spec::<ClassSpec>(class).controller_name.is_empty() => abandoned.extend(
-                [Type::Deployment, Type::Service]
+                [Type::Deployment, Type::Service, Type::Budget]
                     .into_iter()
                     .filter_map(|kind| Some((kind, made_of(object, inventory, kind)?))),
             ),
@@ -137,7 +138,14 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
         }
         match &gateway.settings {
             Ok(settings) => gateway.workload = workload::objects(gateway, settings, &zone.sidecar),
-            Err(_) => unaccepted.push(gateway.object),
+            Err(_) => {
+                unaccepted.push(gateway.object);
+                continue;
+            }
+        }
+        match workload::budget(&gateway.workload, inventory) {
+            Some(budget) => gateway.workload.push((Type::Budget, budget)),
+            None => abandoned.extend(gateway.made(inventory, Type::Budget).map(|own| (Type::Budget, own))),
         }
     }
     // Translate each unaccepted Gateway again, from its last accepted settings and the present routes, grants and Secrets.

@@ -1,4 +1,4 @@
-//! The objects that run a Gateway: a ServiceAccount, a Deployment of proxies and a Service. They belong to the Gateway, so Kubernetes deletes them
+//! The objects that run a Gateway: a ServiceAccount, a Deployment of proxies, its disruption budget and a Service. They belong to the Gateway, so Kubernetes deletes them
 //! with it. The Deployment does not set `replicas`, so that `kubectl scale` and autoscalers can. Source: Gateway API, GEP-1762, "In Cluster Gateway
 //! Deployments".
 
@@ -17,11 +17,12 @@ use k8s_openapi::{
         util::intstr::IntOrString,
     },
 };
-use kube::ResourceExt;
+use kube::{ResourceExt, api::DynamicObject, core::{Selector, SelectorExt}};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_model::hash::hashed;
 
-use super::{OWNER, inventory::Type, settings::Settings, translate::Gateway};
+use super::{OWNER, inventory::{Inventory, Type}, settings::Settings, translate::Gateway};
 use crate::{
     gateway_api::GATEWAY_API,
     inject::{self, Sidecar},
@@ -129,6 +130,25 @@ pub(super) fn objects(gateway: &Gateway<'_>, settings: &Settings, sidecar: &Side
         (Type::Service, json!(service)),
         (Type::Deployment, json!(deployment)),
     ]
+}
+
+/// Builds the disruption budget for the Deployment among a Gateway's `objects`. Returns `None` if a user has one for the same Pods, because
+/// Kubernetes never evicts a Pod with two budgets (<https://kubernetes.io/docs/concepts/scheduling-eviction/api-eviction/>).
+pub(super) fn budget(objects: &[(Type, Value)], inventory: &Inventory) -> Option<Value> {
+    let (_, deployment) = objects.iter().find(|(kind, _)| *kind == Type::Deployment)?;
+    let Deployment { metadata, spec, .. } = Deployment::deserialize(deployment).ok()?;
+    let DeploymentSpec { selector, template, .. } = spec?;
+    let of_pods = template.metadata?.labels?;
+    let competes = |other: &DynamicObject| {
+        let selects = || Some(Selector::try_from(LabelSelector::deserialize(&other.data["spec"]["selector"]).ok()?).ok()?.matches(&of_pods));
+        other.metadata.namespace == metadata.namespace
+            && !other.labels().contains_key(OWNER)
+            && (other.metadata.name == metadata.name || selects() == Some(true))
+    };
+    let is_wanted = !inventory.lacks(Type::Budget) && !inventory.all(Type::Budget).any(competes);
+    // `maxUnavailable` lets a node drain even if the Gateway has only one Pod.
+    let spec = json!({"selector": selector, "maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow"});
+    is_wanted.then(|| json!({"apiVersion": "policy/v1", "kind": Type::Budget.kind(), "metadata": metadata, "spec": spec}))
 }
 
 /// Builds the Pod template. It names no ports, so a new listener restarts no Pod. It meets the Pod security level `restricted`.

@@ -23,7 +23,7 @@ const OPTIONAL_CRDS: [&str; 8] = [
     "ServiceImport",
 ];
 /// The kinds that older charts do not let the zone list. Every chart with the value `gateway.namespaces` grants the other kinds of Gateways.
-const ADDED_LATER: [&str; 9] = [
+const ADDED_LATER: [&str; 10] = [
     "Node",
     "EndpointSlice",
     "HTTPRoute",
@@ -33,6 +33,7 @@ const ADDED_LATER: [&str; 9] = [
     "ServiceImport",
     "MutatingWebhookConfiguration",
     "ValidatingWebhookConfiguration",
+    "PodDisruptionBudget",
 ];
 
 /// The kinds that the chart grants, and the recorder for failed reads. The default stands for an older chart, and reports nothing.
@@ -66,7 +67,7 @@ impl Access {
     }
 
     /// Whether the chart may be too old to grant a kind.
-    pub(super) fn may_lack_permission(&self, kind: &str) -> bool {
+    pub(crate) fn may_lack_permission(&self, kind: &str) -> bool {
         ADDED_LATER.contains(&kind) && !self.granted.contains(kind)
     }
 
