@@ -112,6 +112,14 @@ pub(crate) fn json(value: &Value) -> Result<String> {
     Ok(text + "\n")
 }
 
+/// Returns the name of a proxy's workload, as traffic and alarms have it.
+pub(crate) fn reported_workload(proxy: &Value) -> &str {
+    match label(proxy, ursa_model::labels::WORKLOAD_NAME) {
+        "" => label(proxy, WORKLOAD),
+        name => name,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -9,7 +9,7 @@ use ursa_model::{Labels, kind::mesh_identity::MeshIdentityStatus};
 use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::Kind;
-use crate::resource::{NAMESPACE, WORKLOAD, ZONE, display_name, label, labels, meta, status};
+use crate::resource::{NAMESPACE, reported_workload, ZONE, display_name, label, labels, meta, status};
 use crate::table::{Cell, Table};
 use crate::terminal::Colour;
 
@@ -119,7 +119,7 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "REVISION") => resource[crate::revisions::FIELD].as_str().unwrap_or_default().into(),
         (_, "KRI") => meta(resource).kri.into(),
         (_, "LABELS") => labels(resource).join(",").into(),
-        (_, "WORKLOAD") => label(resource, WORKLOAD).into(),
+        (_, "WORKLOAD") => reported_workload(resource).into(),
         (_, "TARGET") => target(resource).into(),
         ("Rollout", "STATUS") => status(resource).map_or_else(
             || StatusText::of(resource).phase.into(),

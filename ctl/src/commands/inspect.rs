@@ -11,7 +11,7 @@ use super::get::{ListOptions, show};
 use super::why::verdicts as verdicts_of;
 use crate::access::InMesh;
 use crate::kinds::{Kind, Kinds, Target};
-use crate::resource::{WORKLOAD, ZONE, json as as_json, label, meta};
+use crate::resource::{reported_workload, ZONE, json as as_json, label, meta};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, print_data, safe, warn, width};
 
@@ -179,7 +179,7 @@ impl Inspect {
         }
         let mut table = Table::new(["PROXY", "ZONE", "WORKLOAD"]);
         for proxy in &proxies {
-            table.row([meta(proxy).name, label(proxy, ZONE), label(proxy, WORKLOAD)].map(Cell::from));
+            table.row([meta(proxy).name, label(proxy, ZONE), reported_workload(proxy)].map(Cell::from));
         }
         print(&table.without_empty().render(width(), Paint::stdout()))
     }

@@ -115,13 +115,11 @@ impl Traffic {
         };
         let services: Services = typed(&services)?;
         let names = Vec::from_iter(services.items.iter().map(|one| one.service.name.as_str()));
-        let callers = format!(
-            "/meshes/{}/dataplanes?size=1&filter[labels.kuma.io/workload]={}",
-            part(mesh),
-            part(name)
-        );
-        if names.contains(&name) || client.read_as::<Page<Value>>(&callers)?.total != 0 {
-            return Ok(());
+        for label in [ursa_model::labels::WORKLOAD, ursa_model::labels::WORKLOAD_NAME] {
+            let callers = format!("/meshes/{}/dataplanes?size=1&filter[labels.{label}]={}", part(mesh), part(name));
+            if names.contains(&name) || client.read_as::<Page<Value>>(&callers)?.total != 0 {
+                return Ok(());
+            }
         }
         let hint = nearest(name, &names)
             .map(|near| format!(". Did you mean {near}?"))

@@ -157,8 +157,18 @@ pub fn caller(dataplane: &Resource) -> Caller {
     Caller {
         zone: dataplane.zone().unwrap_or_default().to_owned(),
         namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
-        workload: dataplane.workload().to_owned(),
+        workload: dataplane.reported_workload().to_owned(),
     }
+}
+
+/// Returns a query that also finds the Pods among `proxies` by the names of their ServiceAccounts.
+pub fn with_accounts<'a>(query: &ursa_traffic::Query, proxies: impl Iterator<Item = &'a Resource>) -> ursa_traffic::Query {
+    let (mut query, wanted) = (query.clone(), [query.service.as_deref(), query.from.as_deref()]);
+    if wanted != [None; 2] {
+        let named = proxies.filter(|proxy| wanted.contains(&Some(proxy.workload())));
+        query.accounts = std::sync::Arc::new(named.map(|proxy| (caller(proxy), proxy.workload().to_owned())).collect());
+    }
+    query
 }
 
 /// Returns the name under which a port or service appears in traffic statistics.

@@ -30,7 +30,7 @@ pub mod touching;
 pub mod why;
 
 pub use codes::{Code, Sent};
-pub use evidence::{Evidence, LostProxy, caller};
+pub use evidence::{Evidence, LostProxy, caller, with_accounts};
 pub use finding::{Finding, Subject, Verdict, listed};
 pub use objects::OBJECT_EVENTS;
 pub use ursa_traffic::verdict::{Assessment, Proof};

@@ -73,7 +73,7 @@ fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evid
         return;
     }
     let behind: Vec<&Resource> = connections.behind(resource, &spec).collect();
-    service.workloads = behind.iter().map(|proxy| proxy.workload().to_owned()).collect();
+    service.workloads = behind.iter().map(|proxy| proxy.reported_workload().to_owned()).collect();
     if health::is_zone_offline(catalog, here.as_deref(), zone) {
         service.health = Health::in_disconnected_zone(zone);
         return;

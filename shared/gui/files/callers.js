@@ -33,7 +33,7 @@ export function ServiceState({ resource }) {
 /** Lists the calls from and to the workload of a proxy. The control plane sums the calls of all proxies of a workload. */
 export function ProxyCalls({ resource }) {
   const { mesh } = resource;
-  const workload = resource.labels?.['kuma.io/workload'];
+  const workload = resource.labels?.['ursa.io/workload-name'] ?? resource.labels?.['kuma.io/workload'];
   const { answer, error } = useLive(workload ? `/traffic?${new URLSearchParams({ mesh, service: workload })}` : null);
   if (!workload || error?.status === 404) return null;
   const isOwn = ({ zone, namespace = '' }, name) => name === workload && zone === zoneOf(resource) && namespace === namespaceOf(resource);

@@ -22,7 +22,7 @@ const PROXIES = [
   name('dataplanes'),
   NAMESPACE,
   ['Status', (proxy) => html`<${Health} of=${proxy.health} />`, 'state'],
-  ['Workload', (proxy) => proxy.labels?.['kuma.io/workload'], 'wide'],
+  ['Workload', (proxy) => proxy.labels?.['ursa.io/workload-name'] ?? proxy.labels?.['kuma.io/workload'], 'wide'],
   MESH,
   ZONE,
   ['Address', (proxy) => proxy.dataplane?.networking?.address, 'wide'],

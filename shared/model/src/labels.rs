@@ -19,6 +19,8 @@ pub const ORIGIN: &str = "kuma.io/origin";
 pub const ZONE: &str = "kuma.io/zone";
 pub const ENV: &str = "kuma.io/env";
 pub const WORKLOAD: &str = "kuma.io/workload";
+/// The label with the name that reports give to a Pod, such as that of its Deployment. [`WORKLOAD`] has its ServiceAccount.
+pub const WORKLOAD_NAME: &str = "ursa.io/workload-name";
 pub const POLICY_ROLE: &str = "kuma.io/policy-role";
 pub const EFFECT: &str = "kuma.io/effect";
 pub const KDS_SYNC: &str = "kuma.io/kds-sync";

@@ -229,6 +229,13 @@ impl Resource {
         named.unwrap_or_else(|| self.display_name())
     }
 
+    /// The name of a Dataplane's workload in traffic, alarms and other reports. For a Pod, it differs from [`Self::workload`], so never use
+    /// it for an identity. A machine cannot choose it, because its token does not bind that label.
+    pub fn reported_workload(&self) -> &str {
+        let of_pod = self.label(labels::WORKLOAD_NAME).filter(|_| self.labels.contains_key(labels::K8S_SERVICE_ACCOUNT));
+        of_pod.unwrap_or_else(|| self.workload())
+    }
+
     pub fn label(&self, key: &str) -> Option<&str> {
         self.labels.get(key).map(String::as_str)
     }

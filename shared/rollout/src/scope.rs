@@ -283,7 +283,7 @@ impl Scope {
             let caller = Caller {
                 zone: zone.to_owned(),
                 namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
-                workload: dataplane.workload().to_owned(),
+                workload: dataplane.reported_workload().to_owned(),
             };
             let [outbound, inbound] = [calls, serves].map(|is_touched| if is_touched { exposure } else { Exposure::Never });
             let name = match caller.namespace.as_str() {

@@ -27,7 +27,7 @@ pub struct Caller {
     /// The Kubernetes namespace. Workloads in different namespaces may have the same name.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub namespace: String,
-    /// The value of the label `kuma.io/workload`.
+    /// The Deployment or other controller of a Pod. On a machine, the value of the label `kuma.io/workload`.
     pub workload: String,
 }
 

@@ -16,8 +16,10 @@ use crate::outcome::PASSTHROUGH;
 use crate::report::{OTHERS, Report};
 
 mod exact;
+mod totals;
 
 pub use exact::Reported;
+pub use totals::Total;
 
 /// Maximum number of edges. The calls of further edges are summed per mesh.
 pub const MAX_EDGES: usize = 10_000;
@@ -78,6 +80,7 @@ struct Reporter {
     at: u64,
     open: Vec<(Arc<Edge>, u64)>,
     caller: Caller,
+    account: Option<String>,
     /// The next report is expected until this time. It is zero if the proxy has reported that its calls have ended.
     expected_until: u64,
 }
@@ -87,6 +90,7 @@ struct Reporter {
 pub struct Ledger {
     edges: HashMap<Arc<Edge>, Series>,
     reporters: BTreeMap<(String, String), Reporter>,
+    totals: totals::Totals,
 }
 
 /// The traffic of a period, as a zone sends it to the global control plane.
@@ -136,21 +140,12 @@ pub struct Flow {
 #[derive(Clone, Debug, Default)]
 pub struct Source {
     pub caller: Caller,
+    /// The ServiceAccount of a Pod, if it differs from the caller's name. Metrics have it in place of that name.
+    pub account: Option<String>,
     /// The SPIFFE id in its certificate.
     pub identity: Option<String>,
     /// Whether the proxy's Envoy counts the [`crate::outcome`] of each call.
     pub has_outcomes: bool,
-}
-
-/// The counts of one edge since its first report.
-#[derive(Clone, Debug)]
-pub struct Total {
-    pub edge: Arc<Edge>,
-    /// Time of the edge's first report, in seconds since 1970.
-    pub since: u64,
-    pub counts: Counts,
-    /// Connections that are open now.
-    pub open: u64,
 }
 
 fn record(steps: &mut VecDeque<Step>, length: u64, kept: u64, now: u64, counts: &Counts) {
@@ -231,6 +226,7 @@ impl Ledger {
             };
             let (edge, series) = self.count(now, edge, from.identity.as_ref(), &counts);
             series.timing.note(now, report, cluster);
+            self.totals.add(now, totals::exported(&edge, &from.caller, from.account.as_ref()), &counts);
             if cluster.open > 0 {
                 open.push((edge, cluster.open));
             }
@@ -241,6 +237,7 @@ impl Ledger {
             at: now,
             open,
             caller: from.caller.clone(),
+            account: from.account.clone(),
             expected_until: exact::expected_until(now, report),
         };
         self.reporters.insert(key, reporter);
@@ -272,6 +269,10 @@ impl Ledger {
     /// Registers an edge that had calls before this process started, so that [`Ledger::drain`] includes it.
     pub fn recall(&mut self, now: u64, edge: Arc<Edge>) {
         if self.edges.len() < MAX_EDGES {
+            // The history lacks the accounts of Pods, so their metrics begin with their first report.
+            if edge.from.namespace.is_empty() {
+                self.totals.add(now, edge.clone(), &Counts::default());
+            }
             self.series(now, edge);
         }
     }
@@ -304,6 +305,7 @@ impl Ledger {
     /// Drops data that is too old for any window. Call it periodically.
     pub fn forget(&mut self, now: u64) {
         self.edges.retain(|_, series| series.last + KEPT > now);
+        self.totals.forget(now);
         self.reporters
             .retain(|_, reporter| reporter.expected_until.max(reporter.at + SILENT) > now);
     }
@@ -312,18 +314,6 @@ impl Ledger {
     pub fn drain(&mut self) -> Vec<(Arc<Edge>, Counts)> {
         let take = |(edge, series): (&Arc<Edge>, &mut Series)| (edge.clone(), std::mem::take(&mut series.new));
         self.edges.iter_mut().map(take).collect()
-    }
-
-    /// A copy of the totals of all edges.
-    pub fn totals(&self, now: u64) -> Vec<Total> {
-        let open = self.open(now);
-        let total = |(edge, series): (&Arc<Edge>, &Series)| Total {
-            edge: edge.clone(),
-            since: series.first,
-            counts: series.total.clone(),
-            open: open.get(edge.as_ref()).copied().unwrap_or(0),
-        };
-        self.edges.iter().map(total).collect()
     }
 
     /// Open connections by edge.

@@ -46,6 +46,9 @@ pub struct Query {
     /// Asks only for calls that were made within the window, and for the time that the proxies have reported: see [`Window::is_exact`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub exact: bool,
+    /// The ServiceAccounts of callers, which `service` and `from` match too. Each control plane fills them in for itself.
+    #[serde(skip)]
+    pub accounts: std::sync::Arc<BTreeMap<crate::Caller, String>>,
 }
 
 impl Default for Query {
@@ -61,6 +64,7 @@ impl Default for Query {
             step: None,
             alarms: false,
             exact: false,
+            accounts: Default::default(),
         }
     }
 }
@@ -86,10 +90,11 @@ impl Query {
             ];
             wanted.name == to.name && parts.iter().all(|(wanted, found)| wanted.is_empty() || wanted == found)
         };
+        let account = self.accounts.get(from).unwrap_or(&from.workload);
         is(&self.mesh, [mesh, mesh])
             && is(&self.zone, [&from.zone, &to.zone])
-            && is(&self.service, [&from.workload, &to.name])
-            && is(&self.from, [&from.workload, &from.workload])
+            && (is(&self.service, [&from.workload, &to.name]) || self.service.as_ref() == Some(account))
+            && is(&self.from, [&from.workload, account])
             && self.to.as_deref().is_none_or(is_callee)
     }
 }

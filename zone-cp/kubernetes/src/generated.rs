@@ -23,6 +23,8 @@ use super::{inject::INJECTION, objects::Installation};
 
 /// Maximum size of a changeset in bytes.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
+/// Maximum length of a label's value.
+const MAX_LABEL: usize = 63;
 
 /// A generated resource, or its key and the reason why it is invalid.
 pub(super) type Translation = Result<Put, (ResourceKey, Invalid)>;
@@ -88,11 +90,36 @@ pub(super) fn labels_of(
     computed(Site::Zone(&place.zone), kind, mesh, name, given, listeners)
 }
 
+/// Returns a name for reports that stays when the Pod is replaced. Single Pods and Jobs often have random names, so their own
+/// ServiceAccount or a label names them.
+fn workload_name<'a>(pod: &'a Pod, account: &'a str) -> &'a str {
+    let label = |key: &str| pod.labels().get(key).map(String::as_str).filter(|value| !value.is_empty());
+    let owner = pod.owner_references().iter().find(|owner| owner.controller == Some(true));
+    let lasting = owner.and_then(|owner| {
+        let (start, end) = owner.name.rsplit_once('-').unwrap_or_default();
+        match owner.kind.as_str() {
+            // A Deployment and a Rollout of Argo append the hash of the template.
+            "ReplicaSet" if ["pod-template-hash", "rollouts-pod-template-hash"].map(label).contains(&Some(end)) => Some(start),
+            "ReplicaSet" | "StatefulSet" | "DaemonSet" => Some(owner.name.as_str()),
+            // A CronJob appends the minutes since 1970.
+            "Job" if end.len() == 8 && end.bytes().all(|byte| byte.is_ascii_digit()) => Some(start),
+            _ => None,
+        }
+    });
+    let name = lasting
+        .or((account != "default").then_some(account))
+        .or_else(|| ["app.kubernetes.io/name", "app", "run"].into_iter().find_map(label))
+        .or(owner.map(|owner| owner.name.as_str()))
+        .unwrap_or(account);
+    let name = name.get(..MAX_LABEL).unwrap_or(name).trim_end_matches(['-', '.']);
+    if is_label_value(name) && !name.is_empty() { name } else { account }
+}
+
 /// Returns the labels of a Pod's Dataplane. `nodes` has the topology labels of each node.
 pub(super) fn labels_of_pod(pod: &Pod, mesh: &str, nodes: &BTreeMap<String, Labels>, place: &Installation) -> Labels {
     let spec = pod.spec.as_ref();
     let account = spec.and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
-    let more = [(labels::WORKLOAD, account), (labels::K8S_SERVICE_ACCOUNT, account)];
+    let more = [(labels::WORKLOAD_NAME, workload_name(pod, account)), (labels::WORKLOAD, account), (labels::K8S_SERVICE_ACCOUNT, account)];
     let mut own = pod.labels().clone();
     own.extend(
         spec.and_then(|spec| nodes.get(spec.node_name.as_ref()?))
@@ -152,4 +179,33 @@ pub(super) async fn store(plane: &Plane, events: &Recorder, ops: &[Op]) -> bool 
         }
     }
     is_done
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn reports_name_the_controller_and_the_identity_keeps_the_account() {
+        let long = format!("{}-b", "a".repeat(62));
+        for (kind, owner, own, account, name) in [
+            ("ReplicaSet", "web-api-5d9f8", json!({"pod-template-hash": "5d9f8"}), "shop", "web-api"),
+            ("ReplicaSet", "web-v1", json!({}), "default", "web-v1"),
+            ("StatefulSet", "db", json!({"ursa.io/workload-name": "bank"}), "default", "db"),
+            ("DaemonSet", long.as_str(), json!({}), "default", &long[..62]),
+            ("Job", "backup-29123456", json!({}), "default", "backup"),
+            ("Job", "migrate", json!({}), "default", "migrate"),
+            ("Job", "build-x2k4q", json!({}), "builder", "builder"),
+            ("", "", json!({"app": "client"}), "default", "client"),
+            ("", "", json!({}), "default", "default"),
+        ] {
+            let owner = json!({"apiVersion": "v1", "kind": kind, "name": owner, "uid": "1", "controller": !kind.is_empty()});
+            let pod = json!({"metadata": {"name": "a", "labels": own, "ownerReferences": [owner]}, "spec": {"serviceAccountName": account, "containers": []}});
+            let all = labels_of_pod(&serde_json::from_value(pod).unwrap(), "default", &BTreeMap::new(), &crate::objects::tests::place());
+            let proxy = Resource::unstored(ResourceKey::new(Kind::Dataplane, "default", "a").unwrap(), all, json!({}));
+            assert_eq!((proxy.reported_workload(), proxy.workload()), (name, account));
+        }
+    }
 }

@@ -3,6 +3,7 @@
 //! the REST API and the global control plane. A graceful shutdown loses no counts. A crash loses the counts of the last minute.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc,
@@ -17,7 +18,8 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_model::{Kind, Kri, Resource, Timestamp, ZoneName, labels};
+use ursa_model::{Kind, Kri, Resource, Timestamp, ZoneName, kind::dataplane::Dataplane, labels};
+use ursa_policy::Parsed;
 use ursa_runtime::{CancellationToken, error::Chain, heartbeat, lease::within};
 use ursa_state::GlobalRevision;
 use ursa_state::events::{Recorder, Subject};
@@ -109,12 +111,13 @@ pub fn revision(zone: &str, (zone_revision, global): (u64, Option<GlobalRevision
     }
 }
 
-/// Returns the services that select the proxies of a workload.
-fn services_of(world: &World, mesh: &str, workload: &str) -> Vec<Callee> {
-    let Some(mesh) = world.mesh(mesh) else { return Vec::new() };
-    let Some(proxy) = mesh.by_workload.get(workload).and_then(|proxies| proxies.iter().next()) else {
-        return Vec::new();
-    };
+fn proxies(world: &World) -> impl Iterator<Item = &Arc<Parsed<Dataplane>>> {
+    world.meshes.values().flat_map(|mesh| mesh.dataplanes.values())
+}
+
+/// Returns the services that select a proxy.
+fn services_of(world: &World, proxy: &Arc<Parsed<Dataplane>>) -> Vec<Callee> {
+    let Some(mesh) = world.mesh(proxy.resource.mesh()) else { return Vec::new() };
     let ours = mesh.selection.services_of(proxy).filter_map(|name| mesh.services.get(name));
     let callee = |kri: Kri| Callee {
         kind: Kind::MeshService.name().to_owned(),
@@ -178,7 +181,7 @@ impl Traffic {
         Caller {
             zone: self.zone.to_string(),
             namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
-            workload: dataplane.workload().to_owned(),
+            workload: dataplane.reported_workload().to_owned(),
         }
     }
 
@@ -191,6 +194,7 @@ impl Traffic {
         let served = connection.served()?;
         let source = Source {
             caller: self.caller(dataplane),
+            account: Some(dataplane.workload()).filter(|account| *account != dataplane.reported_workload()).map(str::to_owned),
             identity,
             has_outcomes: connection.new.counts_outcomes,
         };
@@ -263,6 +267,7 @@ impl Traffic {
         if !self.is_enabled {
             return Err(missing("its setting traffic.enabled is false".to_owned()));
         }
+        let query = &ursa_diagnosis::with_accounts(query, proxies(world).map(|proxy| &*proxy.resource));
         let window = if query.alarms {
             self.findings(world, query)
         } else if query.needs_history() {
@@ -304,7 +309,8 @@ impl Traffic {
     fn findings(&self, world: &World, query: &Query) -> Window {
         let now = seconds();
         let ledger = self.ledger.lock();
-        let services = |mesh: &str, workload: &str| services_of(world, mesh, workload);
+        let by_name = LazyCell::new(|| BTreeMap::from_iter(proxies(world).map(|proxy| ((proxy.resource.mesh(), proxy.resource.reported_workload()), proxy))));
+        let services = |mesh: &str, workload: &str| by_name.get(&(mesh, workload)).map_or_else(Vec::new, |proxy| services_of(world, proxy));
         let mut findings = self.lookout.lock().findings(now, &ledger, |edge| query.wants(edge), services);
         findings.unreachable_zones = unreachable_zones(world);
         Window {

@@ -95,7 +95,7 @@ fn bypassed<'a>(proxies: impl Iterator<Item = &'a Proxy>, survey: &Survey) -> BT
             found
                 .entry(bypass)
                 .or_default()
-                .insert(survey.placed(proxy.resource.workload(), &proxy.resource));
+                .insert(survey.placed(proxy.resource.reported_workload(), &proxy.resource));
         }
     }
     found

@@ -120,7 +120,7 @@ impl<'a> Port<'a> {
     /// Returns the port's name for messages. The proxies of one workload share it.
     pub(crate) fn title(&self, survey: &Survey) -> String {
         let (section, proxy) = (&self.section, &self.proxy.resource);
-        let workload = survey.placed(proxy.workload(), proxy);
+        let workload = survey.placed(proxy.reported_workload(), proxy);
         match self.entrance {
             Entrance::Inbound(inbound) if inbound.name.is_empty() => format!("port {section} of {workload}"),
             Entrance::Inbound(inbound) => format!("port {} ({section}) of {workload}", inbound.port),

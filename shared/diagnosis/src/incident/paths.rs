@@ -69,7 +69,7 @@ impl<'a> Paths<'a> {
             let mut all = BTreeMap::<String, Vec<_>>::new();
             for proxy in inspect::dataplanes(&self.evidence.catalog, self.mesh) {
                 let of_zone = proxy.spec.is_zone_proxy() || proxy.resource.label(labels::LISTENER_ZONE_INGRESS).is_some();
-                let workload = if of_zone { "" } else { proxy.resource.workload() };
+                let workload = if of_zone { "" } else { proxy.resource.reported_workload() };
                 all.entry(workload.to_owned()).or_default().push(proxy.clone());
             }
             all

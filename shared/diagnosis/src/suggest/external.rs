@@ -122,8 +122,11 @@ fn matches_of(host: &Host, allowed: &[Match]) -> Result<(Vec<Match>, &'static st
 }
 
 fn of_workload(state: &MeshState<'_>, Caller { zone, namespace, workload }: &Caller, matches: &[Match]) -> serde_json::Value {
+    // Look at the whole zone, because a CronJob may have no Pod now. A zone before 0.6 reports its Pods by their ServiceAccounts.
+    let mut of_zone = state.proxies.iter().filter(|proxy| state.zone(&proxy.resource) == zone);
+    let is_named = !namespace.is_empty() && of_zone.any(|proxy| proxy.resource.label(labels::WORKLOAD_NAME).is_some());
     let labels = [
-        (labels::WORKLOAD, workload),
+        (if is_named { labels::WORKLOAD_NAME } else { labels::WORKLOAD }, workload),
         (labels::K8S_NAMESPACE, namespace),
         (labels::ZONE, zone),
     ];

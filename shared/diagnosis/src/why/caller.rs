@@ -16,12 +16,15 @@ type Proxies = Vec<Arc<Parsed<Dataplane>>>;
 /// Finds the calling proxy by the name of a Dataplane, a workload or a service. Prefers a connected proxy.
 pub(super) fn find(state: &MeshState<'_>, name: &str) -> (Option<Arc<Parsed<Dataplane>>>, Finding) {
     let called = |proxy: &&Arc<Parsed<Dataplane>>| proxy.resource.name() == name || proxy.resource.display_name() == name;
-    let of_workload = |proxy: &&Arc<Parsed<Dataplane>>| {
-        // Also accept `NAME.NAMESPACE`, which is how traffic statistics show a Kubernetes workload.
-        proxy.resource.label(labels::WORKLOAD) == Some(name) || crate::evidence::caller(&proxy.resource).to_string() == name
+    // Also accept `NAME.NAMESPACE`, which is how traffic statistics show a Kubernetes workload.
+    let means = |workload: &str, proxy: &Parsed<Dataplane>| {
+        let namespace = proxy.resource.label(labels::K8S_NAMESPACE);
+        workload == name || namespace.is_some_and(|namespace| name.rsplit_once('.') == Some((workload, namespace)))
     };
+    let of_workload = |proxy: &&Arc<Parsed<Dataplane>>| means(proxy.resource.reported_workload(), proxy);
+    let of_account = |proxy: &&Arc<Parsed<Dataplane>>| means(proxy.resource.workload(), proxy);
     let by = |wanted: &dyn Fn(&&Arc<Parsed<Dataplane>>) -> bool| -> Proxies { state.proxies.iter().filter(wanted).cloned().collect() };
-    let found = [by(&called), by(&of_workload), of_service(state, name)];
+    let found = [by(&called), by(&of_workload), by(&of_account), of_service(state, name)];
     let mut found = found.into_iter().find(|found| !found.is_empty()).unwrap_or_default();
     found.sort_by_key(|proxy| state.connection(&proxy.resource) != Connection::Online);
     let Some(proxy) = found.first().cloned() else {
@@ -67,7 +70,7 @@ fn of_service(state: &MeshState<'_>, name: &str) -> Proxies {
 
 fn missing(state: &MeshState<'_>, name: &str) -> Finding {
     let resources = || state.proxies.iter().map(|proxy| &proxy.resource);
-    let workloads = resources().filter_map(|proxy| proxy.label(labels::WORKLOAD));
+    let workloads = resources().map(|proxy| proxy.reported_workload());
     let mut known: Vec<&str> = workloads.chain(resources().map(|proxy| proxy.display_name())).collect();
     known.sort_unstable();
     known.dedup();

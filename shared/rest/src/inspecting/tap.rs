@@ -96,11 +96,11 @@ fn request(call: &Call) -> Result<Request, Error> {
     }
     if service != PASSTHROUGH {
         let kinds = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService];
-        require(call, &kinds, ("service", service), |one| [one.display_name(); 2])?;
+        require(call, &kinds, ("service", service), |one| [one.display_name(); 3])?;
     }
     if !from.is_empty() {
         require(call, &[Kind::Dataplane], ("workload or proxy", from), |one| {
-            [one.workload(), one.display_name()]
+            [one.reported_workload(), one.workload(), one.display_name()]
         })?;
     }
     Ok(Request {
@@ -115,7 +115,7 @@ fn request(call: &Call) -> Result<Request, Error> {
 }
 
 /// Fails unless `wanted` names a resource of these kinds, because a tap with a misspelt name would look like a service without calls.
-fn require(call: &Call, kinds: &[Kind], (what, wanted): (&str, &str), names: fn(&Resource) -> [&str; 2]) -> Result<(), Error> {
+fn require(call: &Call, kinds: &[Kind], (what, wanted): (&str, &str), names: fn(&Resource) -> [&str; 3]) -> Result<(), Error> {
     let mesh = call.param("mesh");
     let all = Vec::from_iter(kinds.iter().flat_map(|kind| call.catalog.list_in(*kind, mesh)));
     let is_named = |one: &Arc<Resource>| {

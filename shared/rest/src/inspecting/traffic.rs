@@ -126,6 +126,7 @@ async fn alarms(call: Call) -> Answer<incident::Incidents> {
     // Gather the evidence for the whole mesh, and filter the alarms afterwards. The cause of an alarm may be in traffic that the filter
     // excludes.
     let evidence = gather(&call, wanted.mesh.as_deref(), None).await?;
+    let wanted = ursa_diagnosis::with_accounts(&wanted, call.catalog.list(ursa_model::Kind::Dataplane).iter().map(AsRef::as_ref));
     let mut incidents = judge(move || incident::of(&evidence)).await?;
     incidents
         .alarms

@@ -195,7 +195,7 @@ impl Services {
                 self.gateway_callers.extend(proxies.iter().map(|proxy| Caller {
                     zone: proxy.zone().unwrap_or_default().to_owned(),
                     namespace: proxy.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
-                    workload: workload.clone(),
+                    workload: proxy.reported_workload().to_owned(),
                 }));
                 let has_room = self.gateways.values().filter(|leaves| **leaves).count() < MAX_GATEWAYS;
                 let leaves = has_room && proxies.iter().any(can_take_over);

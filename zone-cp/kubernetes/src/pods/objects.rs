@@ -68,6 +68,7 @@ pub(super) fn trim(pod: &mut Pod) {
         name: metadata.name,
         namespace: metadata.namespace,
         labels: metadata.labels,
+        owner_references: metadata.owner_references,
         annotations: metadata
             .annotations
             .map(|all| all.into_iter().filter(|(key, _)| key == INJECTED).collect()),

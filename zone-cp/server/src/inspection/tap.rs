@@ -79,7 +79,7 @@ fn callers<'a>(zone: &Inspection, mesh: &'a MeshWorld, request: &Request, notes:
             continue;
         };
         let caller = zone.traffic.caller(&proxy.resource);
-        let is_named = [&caller.workload, proxy.resource.display_name()]
+        let is_named = [&caller.workload, proxy.resource.workload(), proxy.resource.display_name()]
             .iter()
             .any(|name| tap::names(&request.from, name, &caller.namespace));
         let has_called = known.contains(&caller);
