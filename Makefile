@@ -141,6 +141,7 @@ nightly-programs:
 nightly-clusters:
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=injection::nightly
+	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST="nightly::webhooks nightly::reports"
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=nightly::upgrades
 	@KUBERNETES=1.30 DUAL_STACK=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=services::
 	@$(MAKE) --no-print-directory test-gateway-api

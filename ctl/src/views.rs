@@ -9,7 +9,7 @@ use ursa_model::{Labels, kind::mesh_identity::MeshIdentityStatus};
 use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::Kind;
-use crate::resource::{NAMESPACE, reported_workload, ZONE, display_name, label, labels, meta, status};
+use crate::resource::{NAMESPACE, ZONE, display_name, label, labels, meta, reported_workload, status};
 use crate::table::{Cell, Table};
 use crate::terminal::Colour;
 

@@ -11,7 +11,7 @@ use super::get::{ListOptions, show};
 use super::why::verdicts as verdicts_of;
 use crate::access::InMesh;
 use crate::kinds::{Kind, Kinds, Target};
-use crate::resource::{reported_workload, ZONE, json as as_json, label, meta};
+use crate::resource::{ZONE, json as as_json, label, meta, reported_workload};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, print_data, safe, warn, width};
 

@@ -32,6 +32,9 @@ pub struct OwnedResource {
     /// Warnings about parts of the resource that have no effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Number of proxies that a policy selects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxies: Option<usize>,
 }
 
 /// A rollout that one zone has started, with the resource changes that it rolls out.

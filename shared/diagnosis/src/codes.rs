@@ -82,6 +82,7 @@ codes! {
     Authorization "authorization" Failures, "An authorization service refuses the proxy, so `failOpen` lets all pass";
     PlainText "plain-text" Failures, "Calls without mutual TLS get past permissions";
     SpiffeIds "spiffe-ids" Never(ADVICE), "Several workloads share an identity";
+    NoEffect "no-effect" Never(ADVICE), "A policy needs HTTP at a TCP port, or a guard selects no proxy";
     ReachableBackends "reachable-backends" Never(ADVICE), "A reachable backend matches no service";
     Destinations "destinations" Never(ADVICE), "Sidecars of a large mesh hold all services";
     Labels "labels" Never(ADVICE), "A label is unknown or misplaced";

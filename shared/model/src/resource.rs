@@ -232,7 +232,9 @@ impl Resource {
     /// The name of a Dataplane's workload in traffic, alarms and other reports. For a Pod, it differs from [`Self::workload`], so never use
     /// it for an identity. A machine cannot choose it, because its token does not bind that label.
     pub fn reported_workload(&self) -> &str {
-        let of_pod = self.label(labels::WORKLOAD_NAME).filter(|_| self.labels.contains_key(labels::K8S_SERVICE_ACCOUNT));
+        let of_pod = self
+            .label(labels::WORKLOAD_NAME)
+            .filter(|_| self.labels.contains_key(labels::K8S_SERVICE_ACCOUNT));
         of_pod.unwrap_or_else(|| self.workload())
     }
 

@@ -226,7 +226,8 @@ impl Ledger {
             };
             let (edge, series) = self.count(now, edge, from.identity.as_ref(), &counts);
             series.timing.note(now, report, cluster);
-            self.totals.add(now, totals::exported(&edge, &from.caller, from.account.as_ref()), &counts);
+            self.totals
+                .add(now, totals::exported(&edge, &from.caller, from.account.as_ref()), &counts);
             if cluster.open > 0 {
                 open.push((edge, cluster.open));
             }

@@ -113,8 +113,8 @@ pub(super) fn router(client: &Client, config: &Config, sidecar: Sidecar, place: 
         .route(VALIDATE, post(validate))
         .route(INJECT, post(inject_sidecar))
         .route(LABEL, post(label))
-.route(PROBE, post(probe))
-.with_state(Arc::new(webhooks))
+        .route(PROBE, post(probe))
+        .with_state(Arc::new(webhooks))
 }
 
 /// The patch for an admitted object, and the warnings about it.

@@ -101,7 +101,12 @@ mod tests {
         let first = ServerTls::load_or_create(winner.path(), &names).unwrap();
         let failure = |code: u16, reason: &str| (code, json!({"status": "Failure", "reason": reason, "code": code}).to_string());
         let stored = (200, json!(read(winner.path()).unwrap()).to_string());
-        let race = vec![failure(403, "Forbidden"), failure(404, "NotFound"), failure(409, "AlreadyExists"), stored];
+        let race = vec![
+            failure(403, "Forbidden"),
+            failure(404, "NotFound"),
+            failure(409, "AlreadyExists"),
+            stored,
+        ];
         for answers in [race, Vec::new()] {
             let tls = establish(&client(answers), "ursa-system", loser.path(), &names).await.unwrap();
             assert_eq!(tls.ca_pem(), first.ca_pem());

@@ -91,6 +91,10 @@ fn definition(kind: Kind) -> Value {
     if can_be_owned(kind) {
         columns.push(column("Ready", "string", ".status.conditions[?(@.type==\"Ready\")].status"));
     }
+    if about.policy.is_some() {
+        columns.push(column("Effective", "string", ".status.conditions[?(@.type==\"Effective\")].status"));
+        columns.push(column("Proxies", "integer", ".status.proxies"));
+    }
     columns.push(column("Age", "date", ".metadata.creationTimestamp"));
     let mut names = json!({
         "kind": about.name,

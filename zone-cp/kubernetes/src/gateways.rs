@@ -154,7 +154,10 @@ impl Reconciler {
         for gateway in &mut translated.gateways {
             let uid = gateway.object.uid().unwrap_or_default();
             let before = self.applied.remove(&uid);
-            let is_there = gateway.workload.iter().all(|(kind, _)| *kind == Type::ServiceAccount || gateway.made(inventory, *kind).is_some());
+            let is_there = gateway
+                .workload
+                .iter()
+                .all(|(kind, _)| *kind == Type::ServiceAccount || gateway.made(inventory, *kind).is_some());
             if !is_there || before.as_ref() != Some(&gateway.workload) {
                 gateway.failure = self.apply(gateway).await.err().map(|error| error.to_string());
             }

@@ -119,7 +119,11 @@ fn workload_name<'a>(pod: &'a Pod, account: &'a str) -> &'a str {
 pub(super) fn labels_of_pod(pod: &Pod, mesh: &str, nodes: &BTreeMap<String, Labels>, place: &Installation) -> Labels {
     let spec = pod.spec.as_ref();
     let account = spec.and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
-    let more = [(labels::WORKLOAD_NAME, workload_name(pod, account)), (labels::WORKLOAD, account), (labels::K8S_SERVICE_ACCOUNT, account)];
+    let more = [
+        (labels::WORKLOAD_NAME, workload_name(pod, account)),
+        (labels::WORKLOAD, account),
+        (labels::K8S_SERVICE_ACCOUNT, account),
+    ];
     let mut own = pod.labels().clone();
     own.extend(
         spec.and_then(|spec| nodes.get(spec.node_name.as_ref()?))
@@ -191,7 +195,13 @@ mod tests {
     fn reports_name_the_controller_and_the_identity_keeps_the_account() {
         let long = format!("{}-b", "a".repeat(62));
         for (kind, owner, own, account, name) in [
-            ("ReplicaSet", "web-api-5d9f8", json!({"pod-template-hash": "5d9f8"}), "shop", "web-api"),
+            (
+                "ReplicaSet",
+                "web-api-5d9f8",
+                json!({"pod-template-hash": "5d9f8"}),
+                "shop",
+                "web-api",
+            ),
             ("ReplicaSet", "web-v1", json!({}), "default", "web-v1"),
             ("StatefulSet", "db", json!({"ursa.io/workload-name": "bank"}), "default", "db"),
             ("DaemonSet", long.as_str(), json!({}), "default", &long[..62]),
@@ -203,7 +213,12 @@ mod tests {
         ] {
             let owner = json!({"apiVersion": "v1", "kind": kind, "name": owner, "uid": "1", "controller": !kind.is_empty()});
             let pod = json!({"metadata": {"name": "a", "labels": own, "ownerReferences": [owner]}, "spec": {"serviceAccountName": account, "containers": []}});
-            let all = labels_of_pod(&serde_json::from_value(pod).unwrap(), "default", &BTreeMap::new(), &crate::objects::tests::place());
+            let all = labels_of_pod(
+                &serde_json::from_value(pod).unwrap(),
+                "default",
+                &BTreeMap::new(),
+                &crate::objects::tests::place(),
+            );
             let proxy = Resource::unstored(ResourceKey::new(Kind::Dataplane, "default", "a").unwrap(), all, json!({}));
             assert_eq!((proxy.reported_workload(), proxy.workload()), (name, account));
         }

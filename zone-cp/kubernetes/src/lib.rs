@@ -141,7 +141,11 @@ impl Replica {
             namespace: config.namespace.clone(),
             zone: host.zone.clone().unwrap_or_default(),
         };
-        let service = if has_service(client, config).await { SERVICE } else { &config.service };
+        let service = if has_service(client, config).await {
+            SERVICE
+        } else {
+            &config.service
+        };
         let sidecar = inject::Sidecar {
             image: config.sidecar_image.clone(),
             control_plane: url(config, service),
@@ -162,7 +166,12 @@ impl Cluster {
     ///
     /// # Errors
     /// The program does not run in a Pod, the Pod has no account, the stored CA is damaged, or a port is in use.
-    pub fn join<'a>(config: &'a Config, host: &'a HostConfig, is_federated: bool, diagnostics: SocketAddr) -> BoxFuture<'a, Result<Result<Self, ExitStatus>>> {
+    pub fn join<'a>(
+        config: &'a Config,
+        host: &'a HostConfig,
+        is_federated: bool,
+        diagnostics: SocketAddr,
+    ) -> BoxFuture<'a, Result<Result<Self, ExitStatus>>> {
         Box::pin(async move {
             let mut client =
                 ClientConfig::incluster().context("kubernetes.enabled: this program does not run in a Pod with a ServiceAccount token")?;
@@ -220,7 +229,14 @@ impl Cluster {
         Box::pin(async move {
             self.active.keep(host);
             authority::keep(&self.client, &self.config.namespace, tls_dir, host)?;
-            webhooks::start(&self.client, &self.config, self.replica.tls.ca_pem(), zone, self.active.until(), host);
+            webhooks::start(
+                &self.client,
+                &self.config,
+                self.replica.tls.ca_pem(),
+                zone,
+                self.active.until(),
+                host,
+            );
             let Replica { place, sidecar, .. } = &self.replica;
             let access = watch::Access::of_chart(Path::new(watch::GRANTED_KINDS), zone.as_str(), host.events.clone())?;
             let user_objects = mirror::start(&self.client, &access, place.clone(), self.active.until(), host).await?;

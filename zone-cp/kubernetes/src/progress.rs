@@ -13,7 +13,8 @@ use kube::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tracing::warn;
-use ursa_model::Kind;
+use ursa_api::in_effect::InEffect;
+use ursa_model::{Kind, labels::EFFECT};
 use ursa_runtime::error::Chain;
 
 use super::{
@@ -24,6 +25,8 @@ use super::{
 
 /// Maximum length of a condition's message, in characters.
 const MAX_MESSAGE: usize = 4096;
+/// The reason of an object whose proxies refuse their configuration.
+pub(super) const PROXIES_REFUSE: &str = "ProxiesRefuse";
 
 /// Whether a user's object is in effect, still being applied, or stalled. The strings are a machine-readable reason and a message for people.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,6 +35,8 @@ pub(super) enum Progress {
         message: String,
         /// The parts of the object that have no effect.
         warnings: Vec<String>,
+        /// Number of proxies that a policy selects. `None` for other kinds, and if it is not known.
+        proxies: Option<usize>,
         /// The zones that have not confirmed that they received this global object. `None` if the object is not global.
         missing_in: Option<Vec<String>>,
     },
@@ -69,6 +74,7 @@ pub(super) struct Confirmation {
 struct Status {
     observed_generation: Option<i64>,
     conditions: Vec<Condition>,
+    proxies: Option<usize>,
     #[serde(flatten)]
     submission: Submission,
 }
@@ -80,6 +86,16 @@ impl Submission {
 }
 
 impl Progress {
+    /// Returns the sentence for an object that its proxies run, or the status of an object that some proxy does not run.
+    pub(super) fn of_proxies(answer: &InEffect) -> Result<String, Self> {
+        let message = [vec![answer.summary()], answer.problems(), answer.doubts()].concat().join("; ");
+        match (answer.is_late(), answer.is_pending()) {
+            (false, _) => Ok(message),
+            (true, true) => Err(Self::Reconciling("WaitingForProxies", message)),
+            (true, false) => Err(Self::Stalled(PROXIES_REFUSE, message)),
+        }
+    }
+
     pub(super) fn is_reconciling(&self) -> bool {
         matches!(self, Self::Reconciling(..))
     }
@@ -98,6 +114,7 @@ impl Progress {
             Self::Ready {
                 message,
                 warnings,
+                proxies,
                 missing_in,
             } => {
                 let everywhere = missing_in.as_ref().map(|zones| match zones.is_empty() {
@@ -107,8 +124,15 @@ impl Progress {
                         stated("InAllZones", false, "ZonesUnknown", &message)
                     }
                 });
-                let without_effect = (!warnings.is_empty()).then(|| stated("Effective", false, "Warnings", &warnings.join("\n")));
-                [Some(stated("Ready", true, "Applied", message)), everywhere, without_effect]
+                let is_shadow = object.labels().get(EFFECT).is_some_and(|effect| effect == "shadow");
+                let effective = match *proxies {
+                    _ if !warnings.is_empty() => Some(stated("Effective", false, "Warnings", &warnings.join("\n"))),
+                    None => is_shadow.then(|| stated("Effective", false, "Shadow", "It has the label kuma.io/effect: shadow")),
+                    Some(0) => Some(stated("Effective", false, "NoProxies", "It selects no proxy")),
+                    Some(1) => Some(stated("Effective", true, "SelectsProxies", "It selects 1 proxy")),
+                    Some(count) => Some(stated("Effective", true, "SelectsProxies", &format!("It selects {count} proxies"))),
+                };
+                [Some(stated("Ready", true, "Applied", message)), everywhere, effective]
                     .into_iter()
                     .flatten()
                     .collect()
@@ -120,7 +144,8 @@ impl Progress {
     fn patch(&self, object: &DynamicObject, submission: &Submission, now: &Time) -> Option<Value> {
         let before = status::<Status>(object).conditions;
         let mut conditions = self.conditions(object, &before, now);
-        if is_current(object) && before == conditions && Submission::of(object) == *submission {
+        let proxies = if let Self::Ready { proxies, .. } = self { *proxies } else { None };
+        if is_current(object) && counted_proxies(object) == proxies && before == conditions && Submission::of(object) == *submission {
             return None;
         }
         let next = Some(object.metadata.generation.unwrap_or_default() + 1);
@@ -128,6 +153,7 @@ impl Progress {
         let status = Status {
             observed_generation: next,
             conditions,
+            proxies,
             submission: submission.clone(),
         };
         Some(json!({"metadata": {"resourceVersion": object.resource_version()}, "status": status}))
@@ -162,6 +188,19 @@ pub(super) fn is_current(object: &DynamicObject) -> bool {
 pub(super) fn has_settled(object: &DynamicObject) -> bool {
     let Status { conditions, .. } = status(object);
     is_current(object) && conditions.iter().all(|condition| condition.type_ != "Reconciling")
+}
+
+/// Returns a condition of an object, if it was written for the object's current generation.
+pub(super) fn condition(object: &DynamicObject, kind: &str) -> Option<Condition> {
+    let Status { conditions, .. } = status(object);
+    conditions
+        .into_iter()
+        .find(|condition| condition.type_ == kind && is_current(object))
+}
+
+/// Returns the number of proxies in an object's status.
+pub(super) fn counted_proxies(object: &DynamicObject) -> Option<usize> {
+    status::<Status>(object).proxies
 }
 
 #[cfg(test)]

@@ -18,7 +18,10 @@ mod tests;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use k8s_openapi::{api::{admissionregistration::v1::ValidatingWebhook, core::v1::Service}, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::{
+    api::{admissionregistration::v1::ValidatingWebhook, core::v1::Service},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use kube::{
     Api, Client, Error,
     api::{ApiResource, DynamicObject, Patch, PatchParams},
@@ -58,11 +61,22 @@ const DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from
 const CALM: Duration = Duration::from_secs(120);
 
 /// Registers the webhooks, and keeps them registered. `lease` is the deadline until which this Pod may write, or `None` for no limit.
-pub(super) fn start(client: &Client, config: &Config, ca_pem: &str, zone: &ZoneName, lease: Option<watch::Receiver<Deadline>>, host: &Host) {
+pub(super) fn start(
+    client: &Client,
+    config: &Config,
+    ca_pem: &str,
+    zone: &ZoneName,
+    lease: Option<watch::Receiver<Deadline>>,
+    host: &Host,
+) {
     let has_service = follow_service(client, config, host);
     let [to_active, to_all] = [&config.service, &config.webhook_service()].map(|service| admission::registrations(config, service, ca_pem));
     for ((kind, to_active), (_, to_all)) in to_active.into_iter().zip(to_all) {
-        let wanted = Registration { to_active, to_all, has_service: has_service.clone() };
+        let wanted = Registration {
+            to_active,
+            to_all,
+            has_service: has_service.clone(),
+        };
         let keeper = Reconciler::new(client, kind, wanted, zone.as_str(), lease.clone(), host.events.clone());
         // Delay readiness: users create Pods as soon as this Pod is ready, and those need sidecars.
         let starting = host.readiness.guard("webhooks");

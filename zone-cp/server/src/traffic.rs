@@ -117,7 +117,9 @@ fn proxies(world: &World) -> impl Iterator<Item = &Arc<Parsed<Dataplane>>> {
 
 /// Returns the services that select a proxy.
 fn services_of(world: &World, proxy: &Arc<Parsed<Dataplane>>) -> Vec<Callee> {
-    let Some(mesh) = world.mesh(proxy.resource.mesh()) else { return Vec::new() };
+    let Some(mesh) = world.mesh(proxy.resource.mesh()) else {
+        return Vec::new();
+    };
     let ours = mesh.selection.services_of(proxy).filter_map(|name| mesh.services.get(name));
     let callee = |kri: Kri| Callee {
         kind: Kind::MeshService.name().to_owned(),
@@ -194,7 +196,9 @@ impl Traffic {
         let served = connection.served()?;
         let source = Source {
             caller: self.caller(dataplane),
-            account: Some(dataplane.workload()).filter(|account| *account != dataplane.reported_workload()).map(str::to_owned),
+            account: Some(dataplane.workload())
+                .filter(|account| *account != dataplane.reported_workload())
+                .map(str::to_owned),
             identity,
             has_outcomes: connection.new.counts_outcomes,
         };
@@ -309,8 +313,14 @@ impl Traffic {
     fn findings(&self, world: &World, query: &Query) -> Window {
         let now = seconds();
         let ledger = self.ledger.lock();
-        let by_name = LazyCell::new(|| BTreeMap::from_iter(proxies(world).map(|proxy| ((proxy.resource.mesh(), proxy.resource.reported_workload()), proxy))));
-        let services = |mesh: &str, workload: &str| by_name.get(&(mesh, workload)).map_or_else(Vec::new, |proxy| services_of(world, proxy));
+        let by_name = LazyCell::new(|| {
+            BTreeMap::from_iter(proxies(world).map(|proxy| ((proxy.resource.mesh(), proxy.resource.reported_workload()), proxy)))
+        });
+        let services = |mesh: &str, workload: &str| {
+            by_name
+                .get(&(mesh, workload))
+                .map_or_else(Vec::new, |proxy| services_of(world, proxy))
+        };
         let mut findings = self.lookout.lock().findings(now, &ledger, |edge| query.wants(edge), services);
         findings.unreachable_zones = unreachable_zones(world);
         Window {

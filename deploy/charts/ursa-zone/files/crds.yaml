@@ -918,6 +918,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -1319,6 +1325,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -1917,6 +1929,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -2300,6 +2318,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -2660,6 +2684,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -3204,6 +3234,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -4105,6 +4141,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -4233,6 +4275,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -4512,6 +4560,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -4782,6 +4836,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -5137,6 +5197,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -5276,6 +5342,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -5739,6 +5811,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -5923,6 +6001,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -6399,6 +6483,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -6607,6 +6697,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -7093,6 +7189,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -7567,6 +7669,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -7853,6 +7961,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Effective")].status
+      name: Effective
+      type: string
+    - jsonPath: .status.proxies
+      name: Proxies
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date

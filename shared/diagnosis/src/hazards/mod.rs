@@ -2,16 +2,17 @@
 //!
 //! In: one resource and a [`Survey`] of its mesh. Out: [`Finding`]s. The response to a write, the resource's status and `ursactl check` all show the
 //! findings of [`of`]. `ursactl why` uses the same rules for one call.
-//! Invariant: a resource that is no guard, no limit on calls to the outside, no `Permissive` MeshTLS and no MeshIdentity with a path template reads no Dataplane.
+//! Invariant: a resource that is no guard, no rule for incoming HTTP, no limit on calls to the outside, no `Permissive` MeshTLS and no MeshIdentity with a path template reads no Dataplane.
 
 use std::sync::Arc;
 
 use ursa_model::{Kind, Resource, kind::mesh::closes_guards};
-use ursa_policy::{Policy, select::is_shadow};
+use ursa_policy::{Policy, policy::GUARD_KINDS, select::is_shadow};
 
 use crate::{Evidence, Finding, Verdict};
 
 mod authorization;
+mod effect;
 mod identities;
 mod passthrough;
 mod plain_text;
@@ -36,6 +37,10 @@ const GUARDS: [Kind; 3] = [Kind::MeshJWT, Kind::MeshTrafficPermission, Kind::Mes
 /// Returns the hazards of a resource, which may differ from its stored version. Each message begins with the path of a field. A finding with
 /// [`Verdict::Ok`] does no harm yet, so only the resource's author is told.
 pub fn of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
+    [harm_of(resource, survey), effect::without_http(resource, survey)].concat()
+}
+
+fn harm_of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
     if is_shadow(resource) {
         return Vec::new();
     }
@@ -86,7 +91,11 @@ fn of_mesh(mesh: &Resource, survey: &Survey) -> Vec<Finding> {
 
 /// Returns the harmful findings about a stored resource, each with the resource's name.
 fn titled(resource: &Resource, survey: &Survey) -> Vec<Finding> {
-    let harmful = of(resource, survey).into_iter().filter(|finding| finding.verdict != Verdict::Ok);
+    with_title(harm_of(resource, survey), resource, survey)
+}
+
+fn with_title(found: Vec<Finding>, resource: &Resource, survey: &Survey) -> Vec<Finding> {
+    let harmful = found.into_iter().filter(|finding| finding.verdict != Verdict::Ok);
     let title = |finding: Finding| Finding {
         message: format!(
             "{} {} of mesh {}: {}",
@@ -101,7 +110,8 @@ fn titled(resource: &Resource, survey: &Survey) -> Vec<Finding> {
 }
 
 /// Runs the checks of hazards for `ursactl check`. Returns the name and the findings of each check.
-pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 3] {
+pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 4] {
+    let mut idle = Vec::new();
     let (mut guards, mut plain, mut ids) = (Vec::new(), Vec::new(), Vec::new());
     let meshes = evidence.catalog.list(Kind::Mesh);
     let names = meshes.iter().map(|mesh| mesh.name());
@@ -120,8 +130,18 @@ pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 3] {
         plain.extend(identities::idle_permissions(&survey));
         plain.extend(plain_text::without_identity(&survey));
         ids.extend(of_kind(Kind::MeshIdentity));
+        for stored in effect::OF_HTTP.into_iter().flat_map(|kind| survey.list(kind)) {
+            idle.extend(with_title(effect::without_http(&stored, &survey), &stored, &survey));
+        }
+        for stored in GUARD_KINDS.into_iter().flat_map(|kind| survey.list(kind)) {
+            idle.extend(with_title(
+                Vec::from_iter(effect::of_idle_guard(&stored, &survey)),
+                &stored,
+                &survey,
+            ));
+        }
     }
-    [("guards", guards), ("plain-text", plain), ("spiffe-ids", ids)].map(|(name, found)| (name, worst(found)))
+    [("guards", guards), ("plain-text", plain), ("spiffe-ids", ids), ("no-effect", idle)].map(|(name, found)| (name, worst(found)))
 }
 
 /// Keeps the worst findings, and counts the others in one more finding.

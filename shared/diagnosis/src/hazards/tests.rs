@@ -1,6 +1,7 @@
 //! Tests the hazards in the mesh of [`crate::why::tests`], as the write, `ursactl check` and `ursactl why` tell them.
 
 mod bypasses;
+mod effects;
 mod identities;
 
 use serde_json::{Value, json};

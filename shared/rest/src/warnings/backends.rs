@@ -131,7 +131,11 @@ impl<'a> Services<'a> {
         };
         if let Some(found) = resolve_backend(backend, self.namespace, &self.destinations) {
             let Port { app_protocol, .. } = found.port;
-            let reason = format!("port {} of {service} speaks {app_protocol}, not HTTP", found.port.section());
+            let hint = match found.port.name.split('-').next() {
+                Some("http" | "http2" | "grpc") => " (a port's name declares no protocol: set `appProtocol`)",
+                _ => "",
+            };
+            let reason = format!("port {} of {service} speaks {app_protocol}, not HTTP{hint}", found.port.section());
             return (!found.port.is_http_like() && !self.takes_any_protocol).then_some(Unreachable { field: port_field, reason });
         }
         let Some(destination) = self.destinations.with_labels(kind, &wanted).next().filter(|_| !wanted.is_empty()) else {

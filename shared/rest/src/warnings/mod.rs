@@ -183,11 +183,20 @@ pub struct StoredWarnings {
 }
 
 impl StoredWarnings {
-    /// Returns the warnings that a stored policy, HostnameGenerator or MeshIdentity would get if it were written again now. Other kinds get
-    /// none. Pass the same `catalog` in every call.
+    /// Returns the warnings that a stored policy, HostnameGenerator or MeshIdentity would get if it were written again now, and one if it
+    /// selects no proxy. Other kinds get none. Pass the same `catalog` in every call.
     pub fn of(&mut self, stored: &Resource, catalog: &Catalog) -> Vec<String> {
+        of_stored(stored, catalog, self.survey(stored, catalog))
+    }
+
+    /// Returns the Dataplanes that a stored policy selects. Returns `None` for a shadow policy, and for other kinds.
+    pub fn proxies(&mut self, stored: &Resource, catalog: &Catalog) -> Option<Vec<&Resource>> {
+        self.survey(stored, catalog).selected_by(stored)
+    }
+
+    fn survey(&mut self, stored: &Resource, catalog: &Catalog) -> &Survey {
         let survey = self.by_mesh.entry(stored.mesh().to_owned());
-        of_stored(stored, catalog, survey.or_insert_with(|| Survey::new(catalog, stored.mesh())))
+        survey.or_insert_with(|| Survey::new(catalog, stored.mesh()))
     }
 }
 
@@ -214,6 +223,7 @@ fn of_stored(stored: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<Strin
     of_spec
         .map(|warning| format!("spec.{warning}"))
         .chain(surveyed(stored, catalog, survey))
+        .chain(survey.selects_nothing(stored).as_ref().map(text))
         .collect()
 }
 

@@ -33,6 +33,7 @@ async fn get(call: Call) -> Answer<Owned> {
         spec: stored.spec.to_value(),
         revision: stored.mod_revision,
         warnings: warnings.of(stored, &call.catalog),
+        proxies: warnings.proxies(stored, &call.catalog).map(|all| all.len()),
     });
     let prefix = ownership::rollout_prefix(zone);
     let rollouts = view.list(Kind::Rollout).filter(|stored| stored.name().starts_with(&prefix));

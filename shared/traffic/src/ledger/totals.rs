@@ -37,7 +37,12 @@ impl Totals {
             true => edge,
             false => Arc::new(Edge::clone(&edge).into_others()),
         };
-        let new = |edge: &Arc<Edge>| Total { edge: edge.clone(), since: now, counts: Counts::default(), open: 0 };
+        let new = |edge: &Arc<Edge>| Total {
+            edge: edge.clone(),
+            since: now,
+            counts: Counts::default(),
+            open: 0,
+        };
         let (total, last) = self.0.entry(edge).or_insert_with_key(|edge| (new(edge), now));
         total.counts.add(counts);
         *last = now;
@@ -74,10 +79,26 @@ mod tests {
     fn workloads_with_one_account_have_two_edges_and_one_counter_that_never_falls() {
         let call = |ledger: &mut Ledger, now: u64, name: &str| {
             let caller = serde_json::from_value(json!({"zone": "east", "namespace": "shop", "workload": name})).unwrap();
-            let source = Source { caller, account: Some("default".into()), ..Source::default() };
-            let counts = Counts { requests: 5, ..Counts::default() };
-            let clusters = vec![Cluster { name: "web".into(), open: 1, counts }];
-            let report = Report { name: name.into(), number: now, clusters, ..Report::default() };
+            let source = Source {
+                caller,
+                account: Some("default".into()),
+                ..Source::default()
+            };
+            let counts = Counts {
+                requests: 5,
+                ..Counts::default()
+            };
+            let clusters = vec![Cluster {
+                name: "web".into(),
+                open: 1,
+                counts,
+            }];
+            let report = Report {
+                name: name.into(),
+                number: now,
+                clusters,
+                ..Report::default()
+            };
             ledger.take(now, &source, &report, |_| Some(Callee::default()));
             ledger.forget(now);
             let line = |total: Total| format!("{} {} {}", total.edge.from, total.counts.requests, total.open);

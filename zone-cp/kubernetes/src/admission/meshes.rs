@@ -31,7 +31,9 @@ async fn list(client: &Client, kind: Kind, params: ListParams) -> Result<Vec<Dyn
         Ok(Err(error)) => Chain(&error).to_string(),
         Err(late) => late.to_string(),
     };
-    Err(Refusal::unavailable(format!("cannot list the objects of kind {kind}; try again: {why}")))
+    Err(Refusal::unavailable(format!(
+        "cannot list the objects of kind {kind}; try again: {why}"
+    )))
 }
 
 impl Meshes {

@@ -89,7 +89,11 @@ fn a_mistaken_annotation_is_refused_if_it_loses_a_protection() {
 /// Judges a request in a cluster that answers each list with `items`, or never if there are none.
 async fn review_in_cluster(fields: Value, items: Option<Value>) -> Verdict {
     let list = items.map(|items| (200, json!({"metadata": {}, "items": items}).to_string()));
-    let (client, request, place) = (crate::watch::tests::client(Vec::from_iter(list)), request(fields), objects::tests::place());
+    let (client, request, place) = (
+        crate::watch::tests::client(Vec::from_iter(list)),
+        request(fields),
+        objects::tests::place(),
+    );
     judge(&request, &place, false, &Meshes::read(&client, &request, &place).await?)
 }
 
@@ -101,9 +105,15 @@ async fn an_object_cannot_move_to_a_mesh_that_does_not_exist() {
     };
     let review = |new: &str, old: Option<&str>, answers: bool| {
         let fields = json!({"kind": {"kind": "MeshTimeout"}, "object": object(new), "oldObject": old.map(object)});
-        Box::pin(review_in_cluster(fields, answers.then(|| json!([{"metadata": {"name": "default"}}]))))
+        Box::pin(review_in_cluster(
+            fields,
+            answers.then(|| json!([{"metadata": {"name": "default"}}])),
+        ))
     };
-    assert_eq!(review("defualt", Some("default"), true).await, Err(Refusal::invalid(objects::missing_mesh("defualt"))));
+    assert_eq!(
+        review("defualt", Some("default"), true).await,
+        Err(Refusal::invalid(objects::missing_mesh("defualt")))
+    );
     assert_eq!(review("defualt", Some("default"), false).await.unwrap_err().code, 503);
     assert!(review("default", Some("defualt"), true).await.is_ok());
     assert!(review("later", None, false).await.is_ok() && review("default", Some("default"), false).await.is_ok());
@@ -112,7 +122,11 @@ async fn an_object_cannot_move_to_a_mesh_that_does_not_exist() {
 #[tokio::test(start_paused = true)]
 async fn a_mesh_with_proxies_cannot_be_deleted() {
     let deletion = json!({"kind": {"kind": "Mesh"}, "operation": "DELETE", "oldObject": {"metadata": {"name": "shop"}}});
-    for (proxies, code) in [(Some(json!([{"metadata": {"name": "web"}}])), Some(403)), (Some(json!([])), None), (None, Some(503))] {
+    for (proxies, code) in [
+        (Some(json!([{"metadata": {"name": "web"}}])), Some(403)),
+        (Some(json!([])), None),
+        (None, Some(503)),
+    ] {
         let verdict = Box::pin(review_in_cluster(deletion.clone(), proxies)).await;
         assert_eq!(verdict.err().map(|refusal| refusal.code), code);
     }

@@ -16,8 +16,9 @@ use ursa_model::{
     },
 };
 
-use super::{settings::HTTP3, 
+use super::{
     inventory::{Inventory, Type},
+    settings::HTTP3,
     translate::Context,
 };
 use crate::{

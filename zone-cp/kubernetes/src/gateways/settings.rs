@@ -89,13 +89,22 @@ impl Settings {
         if gateway.annotations().contains_key(HTTP3) {
             return invalid(format!("{HTTP3} is no annotation: move it to tls.options of a listener"));
         }
-        spec.listeners.0.iter().filter_map(|listener| listener.read.as_ref().ok()).try_for_each(check_tls_options)?;
+        spec.listeners
+            .0
+            .iter()
+            .filter_map(|listener| listener.read.as_ref().ok())
+            .try_for_each(check_tls_options)?;
         let of_namespace = inventory.get(Type::Namespace, "", &namespace);
         let objects = Vec::from_iter([gateway].into_iter().chain(of_namespace).map(|object| &object.metadata));
         let mesh = chosen_mesh(&objects).or_else(invalid)?;
         let Infrastructure { labels, annotations, .. } = &options.infrastructure;
-        if [labels, annotations].iter().any(|all| all.get(MESH).is_some_and(|meant| meant != mesh)) {
-            return invalid(format!("{MESH} in spec.infrastructure chooses no mesh: make it a label of the Gateway"));
+        if [labels, annotations]
+            .iter()
+            .any(|all| all.get(MESH).is_some_and(|meant| meant != mesh))
+        {
+            return invalid(format!(
+                "{MESH} in spec.infrastructure chooses no mesh: make it a label of the Gateway"
+            ));
         }
         if !ResourceKey::mesh_itself(mesh).is_ok_and(|key| view.get(&key).is_some()) {
             return Err(ConditionFailure(
@@ -138,7 +147,12 @@ fn unsupported(options: &GatewayOptions) -> Result<(), ConditionFailure> {
 
 /// Refuses the options of Ursa that a listener cannot use. It fails the whole Gateway, which then keeps its last accepted listeners.
 fn check_tls_options(listener: &ListenerSpec) -> Result<(), ConditionFailure> {
-    for (key, value) in listener.tls.options.iter().filter(|(key, _)| key.split('/').next() == Some("ursa.io")) {
+    for (key, value) in listener
+        .tls
+        .options
+        .iter()
+        .filter(|(key, _)| key.split('/').next() == Some("ursa.io"))
+    {
         let why = match (key.as_str(), value.as_str()) {
             (HTTP3, "true") if listener.protocol != "HTTPS" => "needs the protocol HTTPS".to_owned(),
             (HTTP3, "true" | "false") => continue,

@@ -322,7 +322,11 @@ fn a_mesh_or_an_option_that_would_be_ignored_is_refused_and_the_gateway_keeps_se
         (json!({}), json!({"ursa.io/http3": "yes"}), Some("must be true or false")),
         (json!({}), json!({"ursa.io/http3": "true"}), Some("needs the protocol HTTPS")),
         (json!({}), json!({"ursa.io/paths": "Unchanged"}), Some("is unknown")),
-        (json!({"kuma.io/mesh": "default"}), json!({"ursa.io/http3": "false", "example.com/a": "b"}), None),
+        (
+            json!({"kuma.io/mesh": "default"}),
+            json!({"ursa.io/http3": "false", "example.com/a": "b"}),
+            None,
+        ),
     ] {
         let mut cluster = Cluster::new();
         cluster.put_gateway(json!({}), http());
@@ -339,18 +343,32 @@ fn a_mesh_or_an_option_that_would_be_ignored_is_refused_and_the_gateway_keeps_se
 
 #[test]
 fn a_gateway_has_exactly_one_disruption_budget() {
-    for (namespace, gateway, is_granted, has_own) in [("shop", "edge", true, false), ("shop", "other", true, true), ("bank", "edge", true, true), ("bank", "edge", false, false)] {
+    for (namespace, gateway, is_granted, has_own) in [
+        ("shop", "edge", true, false),
+        ("shop", "other", true, true),
+        ("bank", "edge", true, true),
+        ("bank", "edge", false, false),
+    ] {
         let mut cluster = Cluster::new();
         cluster.put_gateway(json!({}), http());
         let selector = json!({"matchLabels": {"gateway.networking.k8s.io/gateway-name": gateway}});
         cluster.put(Type::Budget, namespace, "users", json!({"spec": {"selector": selector}}));
-        cluster.put(Type::Budget, "shop", "edge-ursa", json!({"metadata": {"labels": {OWNER: "edge.shop"}}}));
+        cluster.put(
+            Type::Budget,
+            "shop",
+            "edge-ursa",
+            json!({"metadata": {"labels": {OWNER: "edge.shop"}}}),
+        );
         let mut inventory = cluster.inventory();
         if !is_granted {
             inventory.lose(Type::Budget);
         }
         let translated = translate::all(&inventory, cluster.state.view(), &cluster.zone);
         let is_written = translated.gateways[0].workload.iter().any(|(kind, _)| *kind == Type::Budget);
-        assert_eq!((is_written, translated.abandoned.is_empty()), (has_own, has_own), "{namespace} {gateway}");
+        assert_eq!(
+            (is_written, translated.abandoned.is_empty()),
+            (has_own, has_own),
+            "{namespace} {gateway}"
+        );
     }
 }

@@ -17,12 +17,21 @@ use k8s_openapi::{
         util::intstr::IntOrString,
     },
 };
-use kube::{ResourceExt, api::DynamicObject, core::{Selector, SelectorExt}};
+use kube::{
+    ResourceExt,
+    api::DynamicObject,
+    core::{Selector, SelectorExt},
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_model::hash::hashed;
 
-use super::{OWNER, inventory::{Inventory, Type}, settings::Settings, translate::Gateway};
+use super::{
+    OWNER,
+    inventory::{Inventory, Type},
+    settings::Settings,
+    translate::Gateway,
+};
 use crate::{
     gateway_api::GATEWAY_API,
     inject::{self, Sidecar},
@@ -140,7 +149,13 @@ pub(super) fn budget(objects: &[(Type, Value)], inventory: &Inventory) -> Option
     let DeploymentSpec { selector, template, .. } = spec?;
     let of_pods = template.metadata?.labels?;
     let competes = |other: &DynamicObject| {
-        let selects = || Some(Selector::try_from(LabelSelector::deserialize(&other.data["spec"]["selector"]).ok()?).ok()?.matches(&of_pods));
+        let selects = || {
+            Some(
+                Selector::try_from(LabelSelector::deserialize(&other.data["spec"]["selector"]).ok()?)
+                    .ok()?
+                    .matches(&of_pods),
+            )
+        };
         other.metadata.namespace == metadata.namespace
             && !other.labels().contains_key(OWNER)
             && (other.metadata.name == metadata.name || selects() == Some(true))

@@ -125,6 +125,7 @@ impl<'a> GlobalConnection<'a> {
                     spec: body["spec"].clone(),
                     revision: 0,
                     warnings: Vec::new(),
+                    proxies: None,
                 })
             }),
         }

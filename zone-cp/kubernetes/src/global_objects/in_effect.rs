@@ -61,12 +61,7 @@ fn verdict(answer: Option<&InEffect>) -> Result<String, Progress> {
     let Some(answer) = answer else {
         return Ok("What the proxies run is not known: the global control plane is of an earlier version".to_owned());
     };
-    let message = [vec![answer.summary()], answer.problems(), answer.doubts()].concat().join("; ");
-    match (answer.is_late(), answer.is_pending()) {
-        (false, _) => Ok(message),
-        (true, true) => Err(Progress::Reconciling("WaitingForProxies", message)),
-        (true, false) => Err(Progress::Stalled("ProxiesRefuse", message)),
-    }
+    Progress::of_proxies(answer)
 }
 
 #[cfg(test)]

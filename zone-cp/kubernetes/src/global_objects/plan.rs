@@ -241,6 +241,7 @@ impl<'a> Planner<'a> {
                 self.global.zones.len()
             ),
             warnings: stored.warnings.clone(),
+            proxies: stored.proxies,
             missing_in: Some(names(unknown)),
         }
     }

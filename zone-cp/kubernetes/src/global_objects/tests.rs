@@ -117,6 +117,7 @@ impl Model {
                 spec,
                 revision,
                 warnings: Vec::new(),
+                proxies: None,
             }));
         }
     }

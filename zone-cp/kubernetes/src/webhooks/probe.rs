@@ -90,7 +90,10 @@ impl Prober {
         let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), &self.config.namespace, &resource);
         let mut object = DynamicObject::new("ursa-webhook-probe", &resource).data(json!({"spec": {}}));
         object.labels_mut().insert(PROBE_NAME.into(), "sent".into());
-        let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+        let dry_run = PostParams {
+            dry_run: true,
+            ..PostParams::default()
+        };
         Some(match within(INTERVAL, api.create(&dry_run, &object)).await {
             Ok(Ok(created)) if created.labels().get(PROBE_NAME) != object.labels().get(PROBE_NAME) => return None,
             // The task that registers the webhooks reports why they are missing.
@@ -103,7 +106,12 @@ impl Prober {
 
     /// Builds the finding for the API server's error. Only its text tells a wrong certificate from a closed port.
     fn failed(&self, error: &str) -> Finding {
-        let Config { namespace, service, webhooks, .. } = &self.config;
+        let Config {
+            namespace,
+            service,
+            webhooks,
+            ..
+        } = &self.config;
         let advice = match error.contains("x509") {
             true => format!("A replica has another CA. Run `kubectl -n {namespace} rollout restart deployment {service}`"),
             false => format!(
@@ -125,7 +133,8 @@ mod tests {
     use super::*;
     use crate::watch::tests::client;
 
-    const CLOSED: &str = r#"Internal error occurred: failed calling webhook "probe.ursa.io": failed to call webhook: context deadline exceeded"#;
+    const CLOSED: &str =
+        r#"Internal error occurred: failed calling webhook "probe.ursa.io": failed to call webhook: context deadline exceeded"#;
 
     fn created(mark: &str) -> (u16, String) {
         (201, json!({"metadata": {"labels": {PROBE_NAME: mark}}}).to_string())
@@ -140,7 +149,9 @@ mod tests {
         let answers = answers.iter().flat_map(|(answer, times)| vec![answer.clone(); *times]);
         let prober = Prober::new(client(answers.collect()), Config::default());
         let (events, mut reports) = Recorder::new();
-        within(Duration::from_secs(seconds), Box::pin(prober.run(Subject::zone("east"), events))).await.unwrap_err();
+        within(Duration::from_secs(seconds), Box::pin(prober.run(Subject::zone("east"), events)))
+            .await
+            .unwrap_err();
         (prober.finding.into_inner(), reports.try_recv().is_ok())
     }
 
@@ -150,7 +161,11 @@ mod tests {
         let (finding, has_event) = after(30, &outage(100)).await;
         let Finding { verdict, advice, .. } = finding.unwrap();
         assert_eq!((verdict, has_event), (Verdict::Failed, true));
-        assert!(["port 5443", "controlPlane.webhooks.port", "controlPlane.hostNetwork"].iter().all(|part| advice.contains(part)));
+        assert!(
+            ["port 5443", "controlPlane.webhooks.port", "controlPlane.hostNetwork"]
+                .iter()
+                .all(|part| advice.contains(part))
+        );
         assert_eq!(after(300, &outage(100)).await, (None, true));
         assert_eq!(after(30, &outage(3)).await, (None, false));
     }
@@ -158,7 +173,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_dry_run_that_does_not_come_to_the_webhook_proves_nothing() {
         let of_another = failure(500, r#"failed calling webhook "other.example.com""#);
-        for answers in [(created("sent"), 100), (of_another, 100), (failure(403, "no"), 100), (created(""), 0)] {
+        for answers in [
+            (created("sent"), 100),
+            (of_another, 100),
+            (failure(403, "no"), 100),
+            (created(""), 0),
+        ] {
             let (finding, has_event) = after(40, &[(created("answered"), 1), answers]).await;
             assert_eq!((finding.unwrap().verdict, has_event), (Verdict::Unknown, false));
         }

@@ -112,7 +112,11 @@ impl Zone {
         let (events, reports) = Recorder::new();
         let (lease, until) = watch::channel(Deadline::after(HOUR * 24));
         let has_service = watch::Sender::new(Some(true));
-        let forms = Registration { to_active: through("active"), to_all: wanted(), has_service: has_service.subscribe() };
+        let forms = Registration {
+            to_active: through("active"),
+            to_all: wanted(),
+            has_service: has_service.subscribe(),
+        };
         let keeper = Reconciler::new(&Client::new(service, "default"), KIND, forms, "east", Some(until), events);
         let mut tasks = JoinSet::new();
         tasks.spawn(keeper.run(Readiness::new().guard("webhooks"), CancellationToken::new()));
@@ -254,7 +258,10 @@ async fn the_webhooks_follow_the_service_of_all_replicas_at_once_and_without_a_w
     for (exists, service) in [(true, "all"), (false, "active"), (true, "all")] {
         zone.has_service.send_replace(Some(exists));
         let wanted = Some(through(service)["webhooks"].clone());
-        assert!(within(GRACE, server.wait_for(|server| server.webhooks == wanted)).await.is_ok(), "{service}");
+        assert!(
+            within(GRACE, server.wait_for(|server| server.webhooks == wanted)).await.is_ok(),
+            "{service}"
+        );
     }
     assert!(within(HOUR, zone.reports.recv()).await.is_err());
 }

@@ -26,7 +26,10 @@ async fn an_upgrade_of_the_zone_refuses_no_pod() {
     let creations = async {
         let pod = json!({"metadata": {"name": "probe"}, "spec": {"containers": [{"name": "app", "image": "app"}]}});
         let (pod, api): (Pod, _) = (serde_json::from_value(pod).unwrap(), shop.api());
-        let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+        let dry_run = PostParams {
+            dry_run: true,
+            ..PostParams::default()
+        };
         let (mut injected, mut failures) = (0, Vec::new());
         while !is_done.get() {
             match api.create(&dry_run, &pod).await.map(|pod| has_sidecar(&pod)) {
@@ -38,7 +41,12 @@ async fn an_upgrade_of_the_zone_refuses_no_pod() {
     };
     let ((), (injected, failures)) = tokio::join!(Box::pin(upgrades), Box::pin(creations));
     println!("{injected} Pods got a sidecar");
-    assert!(injected > 100 && failures.is_empty(), "{} failed: {:?}", failures.len(), failures.first());
+    assert!(
+        injected > 100 && failures.is_empty(),
+        "{} failed: {:?}",
+        failures.len(),
+        failures.first()
+    );
 }
 
 #[tokio::test]
@@ -49,14 +57,19 @@ async fn check_fails_while_the_api_server_cannot_call_the_webhooks() {
     let (system, global, release) = (cluster.system(), cluster.global().await, zone_release(&cluster).await);
     let lead_to = |port: Value| {
         let patch = json!([{"op": "replace", "path": "/spec/ports/0/targetPort", "value": port}]);
-        system.kubectl(&format!("patch service {release}-webhooks --type json -p")).arg(patch.to_string())
+        system
+            .kubectl(&format!("patch service {release}-webhooks --type json -p"))
+            .arg(patch.to_string())
     };
     let names_value = |health: &Value| health.to_string().contains("controlPlane.webhooks.port");
     lead_to(json!(9)).run().await;
     // The API server keeps its open connections, so end them.
     system.kubectl("delete pod -l app.kubernetes.io/name=ursa-zone").run().await;
     system.event("reason=WebhooksUnreachable", "controlPlane.hostNetwork").await;
-    assert_eq!(global.wait_for("/_health", "check names the value", names_value).await["verdict"], "failed");
+    assert_eq!(
+        global.wait_for("/_health", "check names the value", names_value).await["verdict"],
+        "failed"
+    );
     dry_run_pod(&shop, "a=b").refused("failed calling webhook").await;
     lead_to(json!("webhooks")).run().await;
     global.wait_for("/_health", "the finding ends", |health| !names_value(health)).await;
