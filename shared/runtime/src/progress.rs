@@ -15,6 +15,7 @@ use crate::lease::{self, Expired};
 
 /// Maximum number of unsent bytes in the kernel's socket buffer (`TCP_NOTSENT_LOWAT`). The limit is small, so that a successful write
 /// proves that data is really being transmitted.
+#[cfg(target_os = "linux")]
 const UNSENT: u32 = 64 << 10;
 /// Minimum size in bytes of a read or write that resets the idle timeout. Pings and requests without a payload are smaller, so they do not
 /// reset it.
@@ -72,6 +73,7 @@ impl MeteredStream {
     pub fn new(stream: TcpStream, progress: Progress) -> Self {
         // Some sandboxes do not support `TCP_NOTSENT_LOWAT`. There, the connection looks idle while the kernel is still sending a large
         // buffered message.
+        #[cfg(target_os = "linux")]
         if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT) {
             tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
         }
