@@ -129,6 +129,7 @@ def inspect(plane: Plane) -> None:
     plane.call(f"{outbound}/_routes/{{route}}/_policies", name=proxy, kri=kri, route=route)
     plane.call("GET /_kri/{kri}", kri=layout["kri"])
     plane.call("GET /meshes/{mesh}/_why/{caller}/{service}", caller=proxy, service="backend")
+    plane.call("GET /meshes/{mesh}/_permission/{caller}/{service}", caller="frontend", service="backend")
     plane.call("GET /meshes/{mesh}/_tap/{name}", name="cart")
 
 

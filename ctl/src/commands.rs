@@ -1,5 +1,6 @@
 //! The commands of `ursactl`. Each module has one command, or a few related ones.
 pub(crate) mod alarms;
+pub(crate) mod allow;
 pub(crate) mod apply;
 pub(crate) mod auth;
 pub(crate) mod ca;

@@ -223,8 +223,8 @@ fn of_place(path: &[&str], given: &[&str]) -> WordKind {
         (["explain"], []) => WordKind::Field,
         (["proxies"], _) => names("dataplanes"),
         (["zones"], _) | (["zone", "deletions"], []) => names("zones"),
-        (["why"], []) => WordKind::Caller,
-        (["why"], [_]) | (["tap" | "top" | "traffic"], []) => names("meshservices"),
+        (["why" | "allow" | "deny"], []) => WordKind::Caller,
+        (["why" | "allow" | "deny"], [_]) | (["tap" | "top" | "traffic"], []) => names("meshservices"),
         (["context", "use" | "remove"], []) => WordKind::Context,
         _ => WordKind::Nothing,
     }

@@ -35,7 +35,7 @@ mod wait;
 
 use access::{Access, InMesh};
 use commands::{
-    alarms, apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout,
+    alarms, allow, apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout,
     suggest, support_bundle, tap, token, top, traffic, upgrade, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
@@ -84,6 +84,10 @@ pub enum Command {
     Edit(edit::Edit),
     /// Delete resources
     Delete(delete::Delete),
+    /// Let a caller call a service, and wait until that is in effect
+    Allow(allow::Allow),
+    /// Forbid a caller to call a service, whatever else allows it, and wait until that is in effect everywhere
+    Deny(allow::Deny),
     /// Show and control rollouts: changes that go to the zones in waves
     #[command(subcommand)]
     Rollout(rollout::Rollout),
@@ -190,6 +194,8 @@ impl Command {
             | Self::Diff(apply::Diff { place, .. })
             | Self::Edit(edit::Edit { place, .. })
             | Self::Delete(delete::Delete { place, .. })
+            | Self::Allow(allow::Allow { place, .. })
+            | Self::Deny(allow::Deny { calls: allow::Allow { place, .. }, .. })
             | Self::Events(events::Events { place, .. })
             | Self::Traffic(traffic::Traffic { place, .. })
             | Self::Tap(tap::Tap { place, .. })
@@ -280,6 +286,8 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Diff(diff) => diff.run(),
         Command::Edit(edit) => edit.run(),
         Command::Delete(delete) => delete.run(),
+        Command::Allow(allow) => allow.run(),
+        Command::Deny(deny) => deny.run(),
         Command::Rollout(rollout) => rollout.run(),
         Command::Ca(ca) => ca.run(),
         Command::Events(events) => events.run(),

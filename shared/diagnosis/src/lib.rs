@@ -19,6 +19,7 @@ pub mod health;
 mod hidden_zones;
 pub mod incident;
 pub mod inspect;
+pub mod misspelt;
 mod objects;
 pub mod proxy_faults;
 pub mod service_calls;

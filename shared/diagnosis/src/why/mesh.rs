@@ -1,6 +1,6 @@
 //! The control plane's view of a mesh, as the diagnosis steps need it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
 
 use parking_lot::Mutex;
 use ursa_model::{
@@ -138,6 +138,22 @@ impl<'a> MeshState<'a> {
         identity.spec.needs_given_trust()
             || identity.spec.is_spire()
             || self.catalog.list_in(Kind::MeshTrust, self.mesh).iter().any(is_its_own)
+    }
+
+    /// Returns the SPIFFE ID that a proxy with these labels gets in `zone`. While another MeshIdentity takes over, the ID of the proxy's
+    /// present certificate is there too.
+    pub(super) fn spiffe_ids(&self, proxy: &Parsed<Dataplane>, zone: &str) -> BTreeSet<String> {
+        let of_zone = self.identities.iter().filter(|i| i.resource.zone().is_none_or(|z| z == zone));
+        let selecting = identity::selecting(of_zone, proxy);
+        let issuer = selecting.first().filter(|issuer| issuer.spec.provider.is_some());
+        let mut ids = BTreeSet::from_iter(issuer.and_then(|issuer| identity::spiffe_id(issuer, zone, proxy).ok()));
+        if selecting.len() > 1
+            && self.zone(&proxy.resource) == zone
+            && let Security::Certificate(id) = self.security(proxy)
+        {
+            ids.insert(id);
+        }
+        ids
     }
 
     pub(super) fn security(&self, proxy: &Parsed<Dataplane>) -> Security {

@@ -33,6 +33,7 @@ mod guards;
 mod identity;
 mod mesh;
 mod name;
+pub mod pair;
 mod permission;
 mod request;
 mod routes;

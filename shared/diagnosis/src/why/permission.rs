@@ -263,7 +263,7 @@ pub(crate) fn allows(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, matched: 
 }
 
 /// The rules of the MeshTrafficPermissions for one inbound or listener, each with the name of its policy.
-fn rules<'a>(matched: &'a Matched, section: &str) -> impl Iterator<Item = (&'a String, RuleConf)> {
+pub(super) fn rules<'a>(matched: &'a Matched, section: &str) -> impl Iterator<Item = (&'a String, RuleConf)> {
     let rules = matched
         .inbound
         .get(section)

@@ -10,6 +10,7 @@ mod cluster;
 mod evidence;
 mod following;
 mod pages;
+mod pair;
 
 pub(crate) const NOW: Timestamp = Timestamp(1_800_000_000_000);
 const EARLIER: &str = "2026-12-01T00:00:00Z";

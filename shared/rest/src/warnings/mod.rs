@@ -51,7 +51,9 @@ pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     } else {
         resource.mesh()
     };
-    surveyed(resource, catalog, &Survey::new(catalog, mesh))
+    let mut found = surveyed(resource, catalog, &Survey::new(catalog, mesh));
+    found.extend(ursa_diagnosis::misspelt::names(resource, catalog));
+    found
 }
 
 /// Warnings about the combined effect of the operations of one write.

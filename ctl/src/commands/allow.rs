@@ -1,0 +1,97 @@
+//! `ursactl allow` and `deny`: write the MeshTrafficPermission for one caller and one service. The control plane resolves their names.
+use clap::Args;
+use hyper::Method;
+use serde_json::json;
+use ursa_ctl_client::client::typed;
+use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_diagnosis::listed;
+use ursa_diagnosis::why::pair::PairPermissions;
+
+use super::apply::warnings;
+use crate::access::InMesh;
+use crate::kinds::part;
+use crate::resource::{meta, yaml};
+use crate::terminal::{line, print_data, print_step, warn};
+use crate::wait::{Until, Wait};
+
+#[derive(Args, Clone, Debug)]
+pub struct Allow {
+    /// A workload, a service or a SPIFFE ID: `store`, `store.shop` with its namespace, `east/store` in one zone
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    caller: String,
+    /// The service: `orders`, `orders.shop`, `west/orders`, or `orders:8080` for one port
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    service: String,
+    /// Include the zones in which the caller does not run now. Name a Pod that runs nowhere as SERVICEACCOUNT.NAMESPACE
+    #[arg(long)]
+    not_running: bool,
+    /// Only print the MeshTrafficPermission
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: Wait,
+    #[command(flatten)]
+    pub place: InMesh,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Deny {
+    /// Deny the caller even if that cuts off other workloads with the same identity
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    pub calls: Allow,
+}
+
+impl Deny {
+    pub fn run(&self) -> Result<()> {
+        self.calls.decide(Some(self))
+    }
+}
+
+impl Allow {
+    pub fn run(&self) -> Result<()> {
+        self.decide(None)
+    }
+
+    fn decide(&self, deny: Option<&Deny>) -> Result<()> {
+        let Self { caller, service, not_running, .. } = self;
+        let (mut client, mesh) = self.place.open()?;
+        let of_mesh = format!("/meshes/{}", part(&mesh));
+        let path = format!("{of_mesh}/_permission/{}/{}?deny={}&notRunning={not_running}", part(caller), part(service), deny.is_some());
+        let answer = client.find(&path).map_err(|error| Error::new(error.exit(), error.to_string().trim_start_matches("bad request: ")));
+        let Some(answer) = answer? else {
+            return Err(match client.find(&of_mesh)? {
+                Some(_) => Error::failed("this control plane is of an earlier version: upgrade it, or apply a MeshTrafficPermission"),
+                None => Error::new(Exit::NotFound, format!("there is no mesh {mesh}")),
+            });
+        };
+        let found: PairPermissions = typed(&answer)?;
+        found.warnings.iter().for_each(|warning| warn(warning));
+        if !found.same_identity.is_empty() {
+            let others = listed(&found.same_identity);
+            let shared = format!("this applies to all workloads with the identity of {caller}, so also to {others}. Give a Pod its own ServiceAccount");
+            if deny.is_some_and(|deny| !deny.force) && !self.dry_run {
+                return Err(Error::failed(format!("{shared}, or pass --force. Nothing was changed")));
+            }
+            warn(&shared);
+        }
+        if !found.denied_by.is_empty() {
+            let policies = listed(&found.denied_by);
+            warn(&format!("a denial wins over this permission. To lift it, edit or delete the MeshTrafficPermission {policies}"));
+        }
+        if self.dry_run {
+            return found.items.iter().try_for_each(|policy| print_data(&format!("---\n{}", yaml(policy)?)));
+        }
+        let written = client.call(Method::POST, "/changesets", Some(&json!(found.items)))?;
+        warnings(&written.body);
+        let (verb, until) = if deny.is_some() { ("denies", Until::All) } else { ("allows", Until::Proxies) };
+        for policy in &found.items {
+            let done = format!("MeshTrafficPermission {} {verb} the calls of {caller} to {service}", meta(policy).name);
+            print_step(&(line(&done) + "\n"))?;
+        }
+        let wait = Wait { wait: self.wait.wait.or(Some(until)), ..self.wait };
+        let is_new = !typed::<ursa_api::writes::ChangesetResult>(&written.body)?.changes.is_empty();
+        wait.after_writes(&mut client, usize::from(is_new), &written)
+    }
+}

@@ -1,0 +1,326 @@
+//! Makes the MeshTrafficPermissions with which `ursactl allow` and `deny` decide the calls of one caller to one service.
+//!
+//! Invariant: the names of the policies do not depend on the decision, so each of the two commands undoes the other.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use ursa_model::{
+    Kind, Labels, Resource, ResourceKey,
+    hash::hashed,
+    kind::{
+        dataplane::Dataplane,
+        mesh_service::{MeshService, Port, is_behind},
+        mesh_traffic_permission::MeshTrafficPermission,
+    },
+    labels::{DISPLAY_NAME, ENV, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, KUBERNETES, LISTENER_ZONE_EGRESS, UNIVERSAL, WORKLOAD, ZONE},
+    read::nearest,
+    sni::sni,
+};
+use ursa_policy::{Destination, Parsed, select::has_labels};
+use ursa_state::Role;
+
+use super::{
+    mesh::{MeshState, listed},
+    permission::{MAX_PROXIES, is_about, rules, takes_plain_text},
+};
+use crate::{evidence, inspect::serves_port};
+
+type Proxy = Parsed<Dataplane>;
+
+/// Maximum length of a caller or a service, which is that of a SPIFFE ID.
+const MAX_TEXT: usize = 2048;
+const NO_IDENTITY: &str = "has no identity, so no permission can apply: `ursactl why CALLER SERVICE` says what is missing, such as a MeshIdentity";
+
+/// A caller and a service as the user names them, and the decision about their calls.
+#[derive(Clone, Debug, Default)]
+pub struct Pair {
+    /// `[ZONE/]NAME[.NAMESPACE]`, or a SPIFFE ID.
+    pub caller: String,
+    /// `[ZONE/]NAME[.NAMESPACE][:PORT]`.
+    pub service: String,
+    pub denies: bool,
+    /// Whether a caller without a proxy is accepted.
+    pub not_running: bool,
+}
+
+/// The permissions that allow or deny the calls of one caller to one service.
+#[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PairPermissions {
+    /// The MeshTrafficPermissions to write.
+    pub items: Vec<Value>,
+    /// Other workloads that have the caller's identity. The permissions apply to them too.
+    pub same_identity: BTreeSet<String>,
+    /// Other MeshTrafficPermissions that deny the caller. They win over an `allow`.
+    pub denied_by: BTreeSet<String>,
+    pub warnings: BTreeSet<String>,
+}
+
+/// The proxies that one policy selects.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Selection {
+    labels: Labels,
+    /// The inbound, or `None` for all.
+    section: Option<String>,
+    /// At an egress, the SNI of the external service.
+    sni: Option<String>,
+}
+
+fn split_zone(text: &str) -> (Option<&str>, &str) {
+    text.split_once('/').map_or((None, text), |(zone, name)| (Some(zone), name))
+}
+
+/// Adds the namespace of `resource` to a name.
+fn qualified(name: &str, resource: &Resource) -> String {
+    let namespace = resource.label(K8S_NAMESPACE).filter(|namespace| !namespace.is_empty());
+    namespace.map_or_else(|| name.to_owned(), |namespace| format!("{name}.{namespace}"))
+}
+
+/// Returns the full name of a service. The services of the Pods behind a headless Service all have the name of that Service.
+fn title(service: &Resource) -> String {
+    qualified(service.label("k8s.kuma.io/service-name").unwrap_or(service.display_name()), service)
+}
+
+fn without_namespace(name: &str) -> &str {
+    name.rsplit_once('.').map_or(name, |(name, _)| name)
+}
+
+/// Returns the one of the `known` full names that `name` stands for, or `None`. Fails if several namespaces have the name.
+fn complete(name: &str, known: &BTreeSet<String>) -> Result<Option<String>, String> {
+    let fitting: Vec<&String> = known.iter().filter(|full| without_namespace(full) == name).collect();
+    match fitting[..] {
+        _ if known.contains(name) => Ok(Some(name.to_owned())),
+        [] => Ok(None),
+        [only] => Ok(Some(only.clone())),
+        _ => Err(format!("{name} is in several namespaces: write one of {}", listed(&fitting))),
+    }
+}
+
+/// Returns a sentence with the nearest known name, or else `advice`.
+fn guess(name: &str, known: &BTreeSet<String>, advice: &str) -> String {
+    let known: Vec<&str> = known.iter().flat_map(|full| [full.as_str(), without_namespace(full)]).collect();
+    nearest(name, &known).map_or_else(|| advice.to_owned(), |near| format!("Did you mean {near}?"))
+}
+
+/// Returns the zone that the user has named, or else all zones.
+fn zones(state: &MeshState<'_>, named: Option<&str>) -> Result<BTreeSet<String>, String> {
+    let stored = state.catalog.list(Kind::Zone);
+    let of_proxies = state.proxies.iter().map(|proxy| state.zone(&proxy.resource));
+    let all: BTreeSet<String> = stored.iter().map(|zone| zone.name()).chain(of_proxies).map(str::to_owned).collect();
+    match named {
+        None => Ok(all),
+        Some(zone) if all.contains(zone) => Ok([zone.to_owned()].into()),
+        Some(zone) => Err(format!("there is no zone {zone:?} here. {}", guess(zone, &all, "`ursactl zones` lists them"))),
+    }
+}
+
+/// Returns the proxy that a workload of machines, or `SERVICEACCOUNT.NAMESPACE`, will have.
+fn future_proxy(state: &MeshState<'_>, name: &str) -> Result<Proxy, String> {
+    let labels = match name.rsplit_once('.') {
+        None => vec![(WORKLOAD, name), (ENV, UNIVERSAL)],
+        Some((account, namespace)) => vec![(WORKLOAD, account), (ENV, KUBERNETES), (K8S_SERVICE_ACCOUNT, account), (K8S_NAMESPACE, namespace)],
+    };
+    let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    let key = ResourceKey::new(Kind::Dataplane, state.mesh, name).map_err(|_| format!("{name:?} cannot be the name of a workload"))?;
+    Ok(Parsed { resource: Arc::new(Resource::unstored(key, labels, Value::Null)), spec: Dataplane::default() })
+}
+
+impl Pair {
+    /// Returns the permissions, or a message that says what is wrong with the names.
+    pub fn permissions(&self, state: &MeshState<'_>) -> Result<PairPermissions, String> {
+        if self.caller.len().max(self.service.len()) > MAX_TEXT {
+            return Err(format!("a name has at most {MAX_TEXT} characters"));
+        }
+        let mut found = PairPermissions::default();
+        let (caller, ids) = self.identities(state, &mut found)?;
+        let (service, selections) = self.selections(state, &mut found)?;
+        let named: BTreeMap<String, &Selection> = selections.iter().map(|one| (one.policy_name(&caller, &service), one)).collect();
+        for (name, selection) in &named {
+            let selected = state.proxies.iter().filter(|proxy| has_labels(&proxy.resource, &selection.labels));
+            for proxy in selected.take(MAX_PROXIES) {
+                if state.spiffe_ids(proxy, state.zone(&proxy.resource)).is_empty() {
+                    return Err(format!("{service} {NO_IDENTITY}"));
+                }
+                if !self.denies {
+                    let denying = selection.denying(state, proxy, &ids).into_iter();
+                    found.denied_by.extend(denying.filter(|policy| !named.contains_key(policy)));
+                } else if takes_plain_text(state, proxy) {
+                    found.warnings.insert(format!("{service} still accepts every caller without a sidecar, because its MeshTLS is Permissive"));
+                }
+            }
+            found.items.push(self.policy(state, name, selection, &ids));
+        }
+        if state.catalog.role == Role::Zone {
+            found.warnings.insert("this applies only within this zone; for several zones, log in to the global control plane".to_owned());
+        }
+        Ok(found)
+    }
+
+    /// Returns the caller's full name and its SPIFFE IDs. A denial also has the IDs of the zones in which the caller does not run now.
+    fn identities(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(String, BTreeSet<String>), String> {
+        if self.caller.starts_with("spiffe://") {
+            return Ok((self.caller.clone(), [self.caller.clone()].into()));
+        }
+        let (zone, name) = split_zone(&self.caller);
+        let zones = zones(state, zone)?;
+        let proxies = || state.proxies.iter().map(|proxy| &**proxy).filter(|proxy| zones.contains(state.zone(&proxy.resource)));
+        let workload = |proxy: &Proxy| evidence::caller(&proxy.resource).to_string();
+        let account = |proxy: &Proxy| qualified(proxy.resource.workload(), &proxy.resource);
+        let services = || state.picture.destinations.iter().filter_map(Destination::service);
+        let known = proxies().flat_map(|proxy| [workload(proxy), account(proxy)]);
+        let mut known: BTreeSet<String> = known.chain(services().map(|service| title(&service.resource))).collect();
+        let name = complete(name, &known)?.unwrap_or_else(|| name.to_owned());
+        let services: Vec<_> = services().filter(|service| title(&service.resource) == name).collect();
+        let serves = |proxy: &Proxy| services.iter().any(|one| is_behind(&one.resource, &one.spec.selector, &proxy.resource));
+        let meanings: [&dyn Fn(&Proxy) -> bool; 3] = [&|proxy| workload(proxy) == name, &serves, &|proxy| account(proxy) == name];
+        let meaning = meanings.into_iter().find(|is_meant| proxies().any(is_meant));
+        let (mut own, others): (Vec<&Proxy>, Vec<&Proxy>) = proxies().partition(|proxy| meaning.is_some_and(|is_meant| is_meant(proxy)));
+        let future;
+        if own.is_empty() {
+            if !self.not_running {
+                known.remove(&name);
+                let advice = match state.catalog.role == Role::Global {
+                    true => "`ursactl proxies` lists those that do.",
+                    false => "Only the global control plane knows the callers of other zones.",
+                };
+                let advice = guess(&name, &known, advice);
+                return Err(format!("no caller {:?} runs in mesh {}. {advice} If it starts later, add --not-running", self.caller, state.mesh));
+            }
+            future = future_proxy(state, &name)?;
+            own.push(&future);
+        }
+        let present = |proxy: &Proxy| state.spiffe_ids(proxy, state.zone(&proxy.resource));
+        let distinct: BTreeMap<BTreeSet<String>, &Proxy> = own.into_iter().map(|proxy| (present(proxy), proxy)).collect();
+        let mut ids = BTreeSet::new();
+        for (present, proxy) in distinct {
+            let of_proxy = match self.denies || self.not_running {
+                true => zones.iter().flat_map(|zone| state.spiffe_ids(proxy, zone)).collect(),
+                false => present,
+            };
+            if of_proxy.is_empty() {
+                return Err(format!("{name} {NO_IDENTITY}"));
+            }
+            ids.extend(of_proxy);
+        }
+        found.same_identity = others.into_iter().filter(|proxy| !present(proxy).is_disjoint(&ids)).map(workload).collect();
+        Ok((zone.map_or(name.clone(), |zone| format!("{zone}/{name}")), ids))
+    }
+
+    /// Returns the service's full name, and the proxies that take its calls.
+    fn selections(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(String, BTreeSet<Selection>), String> {
+        let (zone, rest) = split_zone(&self.service);
+        zones(state, zone)?;
+        let (name, port) = rest.rsplit_once(':').map_or((rest, None), |(name, port)| (name, Some(port)));
+        let destinations = || state.picture.destinations.iter();
+        let known: BTreeSet<String> = destinations().map(|one| title(one.resource())).collect();
+        let Some(name) = complete(name, &known)? else {
+            let advice = guess(name, &known, "`ursactl get services` lists them");
+            return Err(format!("there is no service {name:?} in mesh {}. {advice}", state.mesh));
+        };
+        let is_meant = |own: &&Port| port.is_none_or(|port| own.port.to_string() == port || (own.name == port && !port.is_empty()));
+        let is_in_zone = |own: &str| zone.is_none_or(|zone| zone == own) && state.knows_proxies_of(own);
+        let mut selections = BTreeSet::new();
+        let mut add = |mut labels: Labels, section, sni| {
+            labels.extend(zone.map(|zone| (ZONE.to_owned(), zone.to_owned())));
+            selections.insert(Selection { labels, section, sni });
+        };
+        for destination in destinations().filter(|one| title(one.resource()) == name) {
+            let outside = destination.ports().iter().filter(is_meant).filter(|_| destination.outside().is_some());
+            for sni in outside.filter_map(|port| sni(destination.resource(), &port.section())) {
+                add([(LISTENER_ZONE_EGRESS.to_owned(), "enabled".to_owned())].into(), None, Some(sni));
+            }
+            for service in destination.members().iter().filter(|one| is_in_zone(state.zone(&one.resource))) {
+                let Some(labels) = selector(service) else { continue };
+                let proxies = state.proxies.iter().filter(|proxy| is_behind(&service.resource, &service.spec.selector, &proxy.resource));
+                let inbounds = proxies.flat_map(|proxy| &proxy.spec.networking.inbound);
+                let (own, others): (Vec<_>, Vec<_>) =
+                    inbounds.partition(|inbound| service.spec.ports.iter().filter(is_meant).any(|port| serves_port(inbound, &port.target())));
+                if port.is_some() {
+                    own.iter().for_each(|inbound| add(labels.clone(), Some(inbound.section()), None));
+                    continue;
+                }
+                add(labels, None, None);
+                let others: BTreeSet<String> = others.iter().map(|inbound| inbound.port.to_string()).collect();
+                if !others.is_empty() {
+                    let others = listed(others);
+                    found.warnings.insert(format!("this also applies to other ports of the instances: {others}. For one port, write {name}:PORT"));
+                }
+            }
+        }
+        if selections.is_empty() {
+            return Err(format!("no proxy that this control plane knows serves {}: `ursactl get services` lists zones and ports", self.service));
+        }
+        Ok((name, selections))
+    }
+
+    fn policy(&self, state: &MeshState<'_>, name: &str, selection: &Selection, ids: &BTreeSet<String>) -> Value {
+        // Keep the stored IDs of other trust domains: the caller may have no proxy in a zone just now.
+        let domain = |id: &str| id.split('/').nth(2).map(str::to_owned);
+        let key = ResourceKey::new(Kind::MeshTrafficPermission, state.mesh, name).ok();
+        let stored = key.and_then(|key| state.catalog.get(&key)?.spec::<MeshTrafficPermission>().ok());
+        let rules = stored.into_iter().flat_map(|stored| stored.rules);
+        let entries = rules.flat_map(|rule| if self.denies { rule.default.deny } else { rule.default.allow });
+        let entries = entries.filter(|entry| !entry.names_requests());
+        let kept = entries.filter_map(|entry| Some(entry.spiffe_id?.value)).filter(|old| ids.iter().all(|id| domain(id) != domain(old)));
+        let all: BTreeSet<String> = kept.chain(ids.iter().cloned()).collect();
+        let exact = |value: &str| json!({"type": "Exact", "value": value});
+        let entry = |id: &String| match &selection.sni {
+            Some(sni) => json!({"spiffeID": exact(id), "sni": exact(sni)}),
+            None => json!({"spiffeID": exact(id)}),
+        };
+        let mut target = json!({"kind": "Dataplane", "labels": selection.labels});
+        if let Some(section) = &selection.section {
+            target["sectionName"] = json!(section);
+        }
+        let (list, entries) = (if self.denies { "deny" } else { "allow" }, Vec::from_iter(all.iter().map(entry)));
+        let mut policy = json!({"type": Kind::MeshTrafficPermission.name(), "mesh": state.mesh, "name": name,
+            "spec": {"targetRef": target, "rules": [{"default": {list: entries}}]}});
+        state.label_origin(&mut policy);
+        policy
+    }
+}
+
+/// Returns the labels that select the proxies of a service, and none of another namespace. Returns `None` if it selects nothing.
+fn selector(service: &Parsed<MeshService>) -> Option<Labels> {
+    let (selector, namespace) = (&service.spec.selector, service.resource.label(K8S_NAMESPACE));
+    let mut labels = match &selector.dataplane_ref {
+        Some(proxy) => {
+            let pod = namespace.and_then(|namespace| proxy.name.strip_suffix(namespace)?.strip_suffix('.'));
+            Labels::from([(DISPLAY_NAME.to_owned(), pod.unwrap_or(&proxy.name).to_owned())])
+        }
+        None => Some(selector.dataplane_labels.as_ref()?.match_labels.clone()).filter(|labels| !labels.is_empty())?,
+    };
+    // A Pod's ServiceAccount may have the name of a workload of machines.
+    let scope = namespace.map(|namespace| (K8S_NAMESPACE, namespace)).or(service.resource.label(ENV).map(|env| (ENV, env)));
+    if let Some((key, value)) = scope {
+        labels.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+    }
+    Some(labels)
+}
+
+impl Selection {
+    /// Returns a readable name of at most 63 characters. It ends in a hash, because the readable part can be ambiguous.
+    fn policy_name(&self, caller: &str, service: &str) -> String {
+        let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+        let readable: String = format!("{caller}-to-{service}").chars().map(plain).take(45).collect();
+        hashed("", readable.trim_matches('-'), &[&json!([caller, service, self.labels, self.section]).to_string()])
+    }
+
+    /// Returns the names of the policies by which a proxy denies all calls of one of the `ids`.
+    fn denying(&self, state: &MeshState<'_>, proxy: &Proxy, ids: &BTreeSet<String>) -> Vec<String> {
+        let (matched, sni) = (state.matched(proxy), self.sni.as_deref().unwrap_or_default());
+        let sections = matched.inbound.keys().filter(|section| self.section.as_ref().is_none_or(|own| own == *section));
+        let mut names = Vec::new();
+        for (policy, conf) in sections.flat_map(|section| rules(&matched, section)) {
+            if conf.deny.iter().any(|entry| !entry.names_requests() && ids.iter().any(|id| is_about(entry, id, sni))) {
+                names.push(policy.clone());
+            }
+        }
+        names
+    }
+}

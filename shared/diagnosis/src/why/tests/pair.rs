@@ -1,0 +1,133 @@
+//! Tests the permissions of `ursactl allow` and `deny`, and the warning about a misspelt permission.
+
+use ursa_model::Resource;
+
+use super::*;
+use crate::why::{
+    MeshState,
+    pair::{Pair, PairPermissions},
+};
+
+/// Stores the permissions of a command such as `allow frontend backend`.
+fn run(mesh: &mut Mesh, command: &str) -> Result<PairPermissions, String> {
+    let words: Vec<&str> = command.split(' ').collect();
+    let pair = Pair { caller: words[1].into(), service: words[2].into(), denies: words[0] == "deny", not_running: words.len() > 3 };
+    let found = pair.permissions(&MeshState::new(&mesh.catalog(), "default", None, NOW))?;
+    for policy in &found.items {
+        let spec = Kind::MeshTrafficPermission.written(&policy["spec"]).unwrap().spec;
+        mesh.store(Kind::MeshTrafficPermission, policy["name"].as_str().unwrap(), Labels::new(), spec);
+    }
+    Ok(found)
+}
+
+/// Returns the SPIFFE IDs in the first policy of a command, without what they all share.
+fn ids(mesh: &mut Mesh, command: &str) -> Vec<String> {
+    let text = run(mesh, command).unwrap().items[0].to_string().replace(".mesh.local", "");
+    text.split('"').filter_map(|word| word.strip_prefix("spiffe://default.")).map(str::to_owned).collect()
+}
+
+/// Adds a Service of zone west for one of the two ports of its Pod, which has the ServiceAccount `default`.
+fn deploy(mesh: &mut Mesh, name: &str, namespace: &str) {
+    let shared = [("k8s.kuma.io/namespace", namespace), ("kuma.io/env", "kubernetes"), ("kuma.io/display-name", name)];
+    let of_pod = [("app", name), ("kuma.io/workload", "default"), ("k8s.kuma.io/service-account", "default")];
+    let networking = json!({"address": "10.0.0.2", "inbound": [{"port": 8000, "name": "web"}, {"port": 9000}]});
+    let stored = format!("{name}.{namespace}");
+    mesh.proxy(&stored, labels("west", &[shared, of_pod].concat()), networking);
+    let selector = json!({"dataplaneLabels": {"matchLabels": {"app": name, "k8s.kuma.io/namespace": namespace}}});
+    mesh.store(Kind::MeshService, &stored, labels("west", &shared), json!({"selector": selector, "ports": [{"port": 80, "targetPort": 8000}]}));
+}
+
+#[test]
+fn allow_and_deny_undo_each_other_in_all_zones_or_in_one() {
+    let mut mesh = Mesh::new();
+    mesh.delete(Kind::MeshTrafficPermission, "frontend");
+    for (command, works, denials) in [
+        ("allow frontend west/backend:http", [false, true], 0),
+        ("allow frontend backend", [true, true], 0),
+        ("deny frontend backend", [false, false], 0),
+        ("allow east/frontend backend", [false, false], 1),
+        ("allow frontend backend", [true, true], 0),
+    ] {
+        assert_eq!(run(&mut mesh, command).unwrap().denied_by.len(), denials, "{command}");
+        let calls = ["backend-east", "backend-west"].map(|service| mesh.why("frontend", service).answer().works);
+        assert_eq!(calls, works, "{command}");
+    }
+}
+
+#[test]
+fn a_caller_is_allowed_where_it_runs_and_denied_everywhere() {
+    let mut mesh = Mesh::new();
+    let both = ["east/workload/frontend", "west/workload/frontend"];
+    assert_eq!(ids(&mut mesh, "deny frontend backend"), both);
+    assert_eq!(ids(&mut mesh, "allow frontend backend"), both[..1]);
+    assert_eq!(ids(&mut mesh, "allow frontend backend --not-running"), both);
+    assert_eq!(ids(&mut mesh, "allow frontend backend"), both, "a zone without a proxy keeps its permission");
+    assert_eq!(ids(&mut mesh, "allow west/job.shop backend --not-running"), ["west/ns/shop/sa/job"]);
+}
+
+#[test]
+fn a_shared_account_and_other_ports_are_named() {
+    let mut mesh = Mesh::new();
+    deploy(&mut mesh, "store", "shop");
+    assert!(run(&mut mesh, "deny store backend").unwrap().same_identity.is_empty());
+    deploy(&mut mesh, "orders", "shop");
+    assert_eq!(ids(&mut mesh, "allow store.shop orders.shop"), ["west/ns/shop/sa/default"]);
+    let whole = run(&mut mesh, "allow store orders").unwrap();
+    assert!(whole.same_identity.len() == 1 && whole.warnings.first().unwrap().contains("9000"), "{whole:?}");
+    let one = run(&mut mesh, "allow store orders:80").unwrap();
+    let target = json!({"kind": "Dataplane", "labels": {"app": "orders", "k8s.kuma.io/namespace": "shop"}, "sectionName": "web"});
+    assert_eq!((&one.items[0]["spec"]["targetRef"], one.warnings.len()), (&target, 0));
+}
+
+#[test]
+fn an_external_service_opens_only_itself_at_the_egress() {
+    let mut mesh = Mesh::new();
+    let spec = json!({"match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"}, "endpoints": [{"address": "192.0.2.7", "port": 80}]});
+    mesh.store(Kind::MeshExternalService, "bank", Labels::new(), spec);
+    let policy = run(&mut mesh, "allow frontend bank").unwrap().items.remove(0);
+    assert_eq!(policy["spec"]["targetRef"]["labels"], json!({"kuma.io/listener-zoneegress": "enabled"}));
+    assert!(policy["spec"]["rules"][0]["default"]["allow"][0]["sni"].to_string().contains("bank"), "{policy}");
+}
+
+#[test]
+fn wrong_names_are_refused_with_the_way_out() {
+    let mut mesh = Mesh::new();
+    deploy(&mut mesh, "orders", "shop");
+    deploy(&mut mesh, "orders", "test");
+    for (command, advice) in [
+        ("allow fronted backend", "Did you mean frontend?"),
+        ("deny frontend ordres.shop", "Did you mean orders.shop?"),
+        ("allow frontend wset/backend", "Did you mean west?"),
+        ("allow west/frontend backend", "--not-running"),
+        ("allow frontend orders", "orders.shop, orders.test"),
+        ("allow frontend backend:81", "zones and ports"),
+        ("allow frontend orders.shop:", "zones and ports"),
+    ] {
+        let error = run(&mut mesh, command).unwrap_err();
+        assert!(error.contains(advice), "{command}: {error}");
+    }
+    mesh.delete(Kind::MeshIdentity, "identity");
+    assert!(run(&mut mesh, "deny frontend backend").unwrap_err().contains("has no identity"));
+}
+
+#[test]
+fn a_written_permission_gets_a_warning_only_for_a_near_miss() {
+    let mut mesh = Mesh::new();
+    deploy(&mut mesh, "orders", "shop-1");
+    for (zone, path, workload, meant) in [
+        ("east", "workload/frontend", "backend", None),
+        ("north", "workload/later", "planned", None),
+        ("west", "ns/shop-2/sa/default", "backend", None),
+        ("east", "workload/fronted", "backend", Some("frontend")),
+        ("eats", "workload/frontend", "backend", Some("east")),
+        ("west", "ns/shop-1/sa/defualt", "backend", Some("default")),
+        ("east", "workload/frontend", "bakend", Some("backend")),
+    ] {
+        let mut spec = permission("deny", &format!("spiffe://default.{zone}.mesh.local/{path}"));
+        spec["targetRef"] = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": workload}});
+        let policy = Resource::unstored(key(Kind::MeshTrafficPermission, "p"), Labels::new(), spec);
+        let found = crate::misspelt::names(&policy, &mesh.catalog());
+        let guesses = Vec::from_iter(found.iter().filter_map(|warning| warning.rsplit('"').nth(1)));
+        assert_eq!(guesses, meant.as_slice(), "{found:?}");
+    }
+}
