@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 
 use crate::files::{CREDENTIALS, File, Reader, WORKLOADS, ZONE_INGRESS};
-use crate::plane::Plane;
+use crate::plane::{Plane, Ports};
 use crate::record::Workload;
 use crate::units::{DIAGNOSTICS, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS};
 
@@ -56,14 +56,19 @@ pub(crate) fn cluster(plane: Plane, node: u64, members: &BTreeMap<u64, String>) 
 }
 
 /// The configuration of a zone control plane that connects to a global one.
-pub(crate) fn zone_cp(zone: &str, global: &[String], names: &[String]) -> File {
+pub(crate) fn zone_cp(zone: &str, global: &[String], names: &[String], ports: Ports) -> File {
+    let diagnostics = ports.diagnostics;
+    let api = match ports {
+        Ports::USUAL => String::new(),
+        Ports { api, .. } => format!("api: {{ address: \"0.0.0.0:{api}\" }}\n"),
+    };
     let text = format!(
         "{FILE_HEADER} systemctl restart ursa-zone-cp\n\
         zone: {}\n\
         global:\n  addresses: {}\n  ca_file: {}\n  token_file: {}\n\
         # What proxies and people on other machines call it.\n\
         tls: {{ extra_sans: {} }}\n\
-        diagnostics: {{ address: \"127.0.0.1:{DIAGNOSTICS}\" }}\n",
+        diagnostics: {{ address: \"127.0.0.1:{diagnostics}\" }}\n{api}",
         json!(zone),
         json!(global),
         global_file("global-ca.crt"),
@@ -245,7 +250,7 @@ mod tests {
     #[test]
     fn a_zone_is_configured_as_its_programs_read_it() {
         let address: IpAddr = "fd00::5".parse().unwrap();
-        let file = zone_cp("east", &["grpcs://10.0.0.1:5685".to_owned()], &[address.to_string()]);
+        let file = zone_cp("east", &["grpcs://10.0.0.1:5685".to_owned()], &[address.to_string()], Ports::USUAL);
         let zone = read(&file);
         assert_eq!((&zone["zone"], &zone["tls"]["extra_sans"][0]), (&json!("east"), &json!("fd00::5")));
         assert_eq!(zone["global"]["token_file"], "/etc/ursa/credentials/zone.token");

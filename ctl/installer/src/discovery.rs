@@ -12,7 +12,7 @@ use ursa_ctl_client::error::Exit;
 use crate::configuration::{ca_file, global_file};
 use crate::files::{File, Journal, Reader, WORKLOADS};
 use crate::login::login;
-use crate::plane::{LocalClient, Plane, hosts, nodes};
+use crate::plane::{Plane, hosts, nodes};
 use crate::record::{Record, Workload};
 use crate::stop::{InstallError, Result};
 use crate::system;
@@ -48,11 +48,11 @@ pub(crate) fn learn(record: &mut Record, ca: &str, token: &str) {
         Err(why) => return eprintln!("Cannot ask the control plane for its other nodes; `ursactl vm renew` asks again every day: {why}"),
     };
     add(&mut record.entrance, &hosts);
-    match record.plane() {
-        Some(Plane::Zone) => add(&mut record.global, &hosts),
+    match record.is_zone() {
+        true => add(&mut record.global, &hosts),
         // Only a machine without a zone control plane needs these addresses for its proxies. On the zone's own machine, the proxies connect
         // to localhost.
-        _ => add(&mut record.control_planes, &hosts),
+        false => add(&mut record.control_planes, &hosts),
     }
 }
 
@@ -77,11 +77,11 @@ fn add(urls: &mut Vec<String>, hosts: &[String]) {
 pub(crate) fn update(record: &mut Record) -> Result<()> {
     let before = record.clone();
     if let Some(plane) = record.plane().filter(|_| record.node > 0) {
-        record.members = LocalClient::of(plane)?.nodes()?;
+        record.members = record.client(plane)?.nodes()?;
     }
-    let (ca, token) = match record.plane() {
-        Some(Plane::Zone) => (global_file("global-ca.crt"), global_file("zone.token")),
-        _ => (ca_file(), record.workloads.first().map(Workload::token_file).unwrap_or_default()),
+    let (ca, token) = match record.is_zone() {
+        true => (global_file("global-ca.crt"), global_file("zone.token")),
+        false => (ca_file(), record.workloads.first().map(Workload::token_file).unwrap_or_default()),
     };
     if let Ok(ca) = std::fs::read_to_string(ca) {
         learn(record, &ca, &std::fs::read_to_string(token).unwrap_or_default());

@@ -88,17 +88,18 @@ pub(crate) fn doctor(arguments: &Doctor) -> Result<()> {
     let record = Record::read()?;
     let mut findings = Findings::default();
     if record.is_zone() {
-        service(&mut findings, CONTROL_PLANE, DIAGNOSTICS);
+        service(&mut findings, CONTROL_PLANE, record.ports(Plane::Zone).diagnostics);
         service(&mut findings, INGRESS_UNIT, INGRESS_READINESS);
         global(&mut findings, &record);
         token(&mut findings, &global_file("zone.token"), Reader::ControlPlane);
         token(&mut findings, &format!("{CREDENTIALS}/{INGRESS}.token"), Reader::Proxies);
-        firewall(&mut findings, &[5678, 5682, INGRESS_PORT, EGRESS_PORT], &record);
-    } else if record.is_global {
+        firewall(&mut findings, &[5678, record.ports(Plane::Zone).api, INGRESS_PORT, EGRESS_PORT], record.node_in(Plane::Zone));
+    }
+    if record.is_global {
         service(&mut findings, Plane::Global.unit(), DIAGNOSTICS);
         nodes(&mut findings, &record, node::standing().as_ref());
-        firewall(&mut findings, &[5682, 5685], &record);
-    } else if record.workloads.is_empty() {
+        firewall(&mut findings, &[5682, 5685], record.node);
+    } else if !record.is_zone() && record.workloads.is_empty() {
         findings.failure("this machine is not part of a mesh", "ursactl vm install --token-file FILE");
     }
     for workload in &record.workloads {
@@ -165,7 +166,7 @@ fn service(findings: &mut Findings, unit: &str, port: u16) {
 
 fn global(findings: &mut Findings, record: &Record) {
     let (zone, global) = (&record.zone, record.global.join(", "));
-    if let Some(standing) = node::standing().filter(|_| record.node > 0) {
+    if let Some(standing) = node::standing().filter(|_| record.node_in(Plane::Zone) > 0) {
         match (standing.role.as_str(), standing.active) {
             ("leader", _) => findings.ok(format!("this machine is the active one of zone {zone}")),
             ("follower", Some(active)) => {
@@ -182,7 +183,7 @@ fn global(findings: &mut Findings, record: &Record) {
             }
         }
     }
-    if plane::is_online() {
+    if plane::is_online(record.ports(Plane::Zone)) {
         return findings.ok(format!("the zone {zone} is connected to {global}"));
     }
     findings.failure(
@@ -270,8 +271,8 @@ fn redirection(findings: &mut Findings, shown: Option<&Value>) {
 }
 
 /// Checks that the firewall lets others reach this machine's control plane and ingress.
-fn firewall(findings: &mut Findings, ports: &[u16], record: &Record) {
-    let nodes = Some(node::PORT).filter(|_| record.node > 0);
+fn firewall(findings: &mut Findings, ports: &[u16], node: u64) {
+    let nodes = Some(node::PORT).filter(|_| node > 0);
     let ports: Vec<u16> = ports.iter().copied().chain(nodes).collect();
     for closed in closed_ports(&ports, &[]) {
         findings.warning(

@@ -6,7 +6,7 @@ use crate::files::{File, Journal};
 use crate::login::{login, tell_problems};
 use crate::node::{self, PORT};
 use crate::packages::with_package;
-use crate::plane::{LocalClient, Plane};
+use crate::plane::Plane;
 use crate::record::Record;
 use crate::setup::{Install, check_machine, own_address, show};
 use crate::stop::{InstallError, MachineState, Result};
@@ -17,7 +17,7 @@ use crate::{Check, production, system};
 const UNIT: &str = "ursa-global-cp.service";
 const PORTS: [(u16, &str); 3] = [(DIAGNOSTICS, UNIT), (5682, UNIT), (5685, UNIT)];
 /// An address reserved for documentation (RFC 5737), used to look up the default route.
-const ELSEWHERE: &str = "192.0.2.1:9";
+pub(crate) const ELSEWHERE: &str = "192.0.2.1:9";
 
 /// `ursactl vm install --global`
 pub(crate) fn install(arguments: &Install, problems: Check, mut record: Record) -> Result<()> {
@@ -49,7 +49,7 @@ pub(crate) fn further_node(arguments: &Install, problems: Check, mut record: Rec
 }
 
 fn check(record: &Record) -> Result<()> {
-    if record.is_zone() {
+    if record.plane() == Some(Plane::Zone) {
         return Err(InstallError::refused(format!(
             "this machine is the zone {} already, and a global control plane needs the same ports: use another machine, or first run `ursactl vm uninstall`",
             record.zone
@@ -105,6 +105,8 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
     production::finish(&mut record, Plane::Global)?;
     if journal.is_empty() {
         println!("This machine is a global control plane already: nothing was changed.");
+    } else if arguments.zone.is_some() {
+        println!("This machine is the global control plane. Other zones must reach {address} at 5682 and 5685.");
     } else {
         print_next_steps(&record);
         tell_problems(&record, problems);
@@ -120,7 +122,7 @@ fn start(journal: &mut Journal, arguments: &Install, file: &File, record: &Recor
     journal.start(TIMER, &[])?;
     if record.node > 1 {
         eprintln!("Waiting until this node has caught up and is a voter");
-        let promoted = LocalClient::of(Plane::Global).and_then(|mut local| local.promote_node(record.node));
+        let promoted = record.client(Plane::Global).and_then(|mut local| local.promote_node(record.node));
         promoted.map_err(|why| {
             InstallError::late(format!(
                 "{why}\nIt keeps copying: `ursactl vm install --global` finishes when it has all data"

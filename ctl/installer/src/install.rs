@@ -12,50 +12,109 @@ use crate::enrol::{Admission, Issuer};
 use crate::files::{CREDENTIALS, File, Journal, Reader};
 use crate::login::{login, tell_problems};
 use crate::packages::with_package;
-use crate::plane::{self, LocalClient, Plane};
+use crate::plane::{self, Plane, Ports};
 use crate::record::Record;
 use crate::setup::{Install, check_machine, own_address, show};
 use crate::stop::{InstallError, MachineState, Result};
 use crate::system::{self, wait_for};
 use crate::token::{Kind, Token, VARIABLE};
 use crate::units::{
-    CONTROL_PLANE, DIAGNOSTICS, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT, TIMER, ready, recent_log_lines,
+    CONTROL_PLANE, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT, TIMER, ready, recent_log_lines,
 };
-use crate::workload::{Credentials, join, plan};
+use crate::workload::{Add, Credentials, add, choose, join, plan};
 use crate::{Check, global, node, production};
 
 /// The mesh of the ingress that this command installs. A zone needs one more ingress for each further mesh.
 const MESH: &str = "default";
 /// How long a zone may take to connect to its global control plane and get the mesh.
 const ONLINE: Duration = Duration::from_secs(60);
-/// The ports that a zone needs, each with the unit that listens on it.
-const PORTS: [(u16, &str); 6] = [
-    (5678, CONTROL_PLANE),
-    (DIAGNOSTICS, CONTROL_PLANE),
-    (5682, CONTROL_PLANE),
-    (INGRESS_READINESS, INGRESS_UNIT),
-    (INGRESS_PORT, INGRESS_UNIT),
-    (EGRESS_PORT, INGRESS_UNIT),
-];
+
+/// Checks that the machine has the ports and the disk space for a zone.
+fn check_for_zone(ports: Ports) -> Result<()> {
+    check_machine(&[
+        (5678, CONTROL_PLANE),
+        (ports.diagnostics, CONTROL_PLANE),
+        (ports.api, CONTROL_PLANE),
+        (INGRESS_READINESS, INGRESS_UNIT),
+        (INGRESS_PORT, INGRESS_UNIT),
+        (EGRESS_PORT, INGRESS_UNIT),
+    ])
+}
 
 /// `ursactl vm install`
 pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
     if !arguments.dry_run {
         system::check_rights()?;
     }
-    let mut record = Record::read()?;
+    let record = Record::read()?;
+    let Some(name) = arguments.workload.clone() else { return set_up(arguments, problems, record) };
+    choose(&record, &name, MESH, &arguments.service, arguments.force)?;
+    set_up(arguments, problems, record)?;
+    if arguments.dry_run {
+        println!("# Then the workload {name} would join the mesh {MESH}.");
+        return Ok(());
+    }
+    add(&Add { name, service: arguments.service.clone(), mesh: MESH.to_owned(), force: arguments.force }).map_err(unfinished)
+}
+
+/// Marks the error of a later step, which leaves the earlier steps in place.
+fn unfinished(why: InstallError) -> InstallError {
+    InstallError::late(format!("{why}\nThe control plane stays installed: the same command continues from here"))
+}
+
+/// Installs the global control plane, and the zone on its machine if there is one.
+fn global_and_zone(arguments: &Install, problems: Check, mut record: Record) -> Result<()> {
+    let Some(name) = arguments.zone.clone().or(record.is_zone().then(|| record.zone.clone())) else {
+        return match arguments.workload {
+            Some(_) => Err(InstallError::usage("a workload needs a zone: add --zone NAME")),
+            None => global::install(arguments, problems, record),
+        };
+    };
+    if record.is_zone() && record.zone != name {
+        return Err(InstallError::refused(format!("this machine is the zone {} already: leave out --zone", record.zone)));
+    }
+    if record.plane() != Some(Plane::Zone) && (record.is_production || record.node > 1) {
+        return Err(InstallError::refused(
+            "a zone can share only the first machine of a global control plane, and not with --production: give the zone its own machine",
+        ));
+    }
+    check_for_zone(Ports::BESIDE_GLOBAL)?;
+    global::install(arguments, problems, record.clone())?;
+    if arguments.dry_run {
+        record.address = own_address(arguments.address, &record, global::ELSEWHERE)?.to_string();
+        (record.is_global, record.zone) = (true, name);
+        return zone(arguments, problems, record, None);
+    }
+    let record = Record::read()?;
+    let is_enrolled = record.is_zone() && has_credentials();
+    let token = (!is_enrolled).then(|| own_token(&record, &name)).transpose();
+    token.and_then(|token| zone(arguments, problems, record, token)).map_err(unfinished)
+}
+
+/// Prepares the global control plane of this machine for a zone beside it, and returns the zone's enrolment token.
+fn own_token(record: &Record, zone: &str) -> Result<Token> {
+    let mut global = record.client(Plane::Global)?;
+    wait_for(ONLINE, || global.has_mesh(MESH).then_some(()))
+        .ok_or_else(|| InstallError::failed(format!("the global control plane has no mesh {MESH}: create it")))?;
+    global.add_first_identity(MESH)?;
+    let made = global.invite_zone(zone, &format!("https://localhost:{}", Ports::USUAL.api))?;
+    Token::parse(&made.token).map_err(InstallError::failed)
+}
+
+/// Gives the machine the role that the flags or the token name.
+fn set_up(arguments: &Install, problems: Check, mut record: Record) -> Result<()> {
     if arguments.relay.is_some() || arguments.advertised_address.is_some() {
         record.relay = arguments.relay.clone().unwrap_or_default();
     }
     record.is_production |= arguments.production;
     if arguments.global {
-        return global::install(arguments, problems, record);
+        return global_and_zone(arguments, problems, record);
     }
     let Some(token) = Token::given(arguments.token_file.as_deref())? else {
         // Resume an installation that failed after enrolment.
         return match record.plane() {
             Some(Plane::Zone) => zone(arguments, problems, record, None),
-            Some(Plane::Global) => global::install(arguments, problems, record),
+            Some(Plane::Global) => global_and_zone(arguments, problems, record),
             None => Err(InstallError::usage(format!(
                 "a token is needed: --token-file FILE, or {VARIABLE}. An administrator makes it with `ursactl zone enroll NAME`. A global control plane \
                  needs none: --global"
@@ -71,13 +130,16 @@ pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
     }
     if record.is_global && matches!(token.kind, Kind::Zone | Kind::Node) {
         return Err(InstallError::refused(
-            "this machine is a global control plane, and a zone needs the same ports: use another machine for the zone",
+            "this machine is a global control plane, so a zone on it needs no token: `ursactl vm install --global --zone NAME`",
         ));
     }
     if arguments.relay.is_some() && matches!(token.kind, Kind::Workload | Kind::GlobalNode) {
         return Err(InstallError::usage(
             "--relay is for the machines of a zone's control plane, and this token is not for one",
         ));
+    }
+    if arguments.workload.is_some() && matches!(token.kind, Kind::Workload | Kind::GlobalNode) {
+        return Err(InstallError::usage("--workload is for the machines of a zone's control plane, and this token is not for one"));
     }
     if arguments.production && token.kind == Kind::Workload {
         return Err(InstallError::usage(
@@ -100,7 +162,7 @@ fn has_credentials() -> bool {
 
 /// Makes the machine a zone. Without a token it resumes after an earlier enrolment.
 fn zone(arguments: &Install, problems: Check, record: Record, token: Option<Token>) -> Result<()> {
-    check_machine(&PORTS)?;
+    check_for_zone(record.ports(Plane::Zone))?;
     let entrance = token.map(|token| Issuer::find(&token).map(|issuer| (token, issuer))).transpose()?;
     let control_plane = entrance.as_ref().map_or("", |(_, issuer)| &issuer.address);
     let address = own_address(arguments.address, &record, control_plane)?;
@@ -147,7 +209,7 @@ fn further_node(arguments: &Install, problems: Check, mut record: Record, mut to
     }
     let address = own_address(Some(share.address), &record, "")?;
     node::check(&share, &record, Plane::Zone)?;
-    check_machine(&PORTS)?;
+    check_for_zone(record.ports(Plane::Zone))?;
     if record.enrolment != token.id {
         Issuer::find(&token)?;
     }
@@ -185,7 +247,7 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
     }
     login(&record)?;
     production::finish(&mut record, Plane::Zone)?;
-    let zone = &record.zone;
+    let (zone, api) = (&record.zone, record.ports(Plane::Zone).api);
     if journal.is_empty() {
         println!("This machine is the zone {zone} already: nothing was changed.");
     } else {
@@ -196,11 +258,14 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
         println!(
             "This machine is the zone {zone}, and connected to its global control plane.\n\n\
             Others must reach {address} at:\n  {from_zones}\n  5678, {EGRESS_PORT}  from proxies of this zone on other machines\n  \
-            5682  from people, by ursactl\n\n\
+            {api}  from people, by ursactl\n\n\
             A service of this machine:   sudo ursactl vm add-workload web --port 8080\n\
             One of another machine:      sudo ursactl vm invite web\n\
             When something is wrong:     sudo ursactl vm doctor"
         );
+        if record.is_global {
+            println!("A token for another zone:    sudo ursactl zone enroll west\nLet a caller in:             sudo ursactl allow CALLER web");
+        }
         tell_problems(&record, problems);
     }
     Ok(())
@@ -220,9 +285,9 @@ fn enter(record: &mut Record, token: &Token, issuer: &mut Issuer) -> Result<Admi
 }
 
 fn zone_file(record: &Record, name: &str, global: &[String], address: IpAddr) -> File {
-    let mut file = configuration::zone_cp(name, global, &[address.to_string()]);
+    let mut file = configuration::zone_cp(name, global, &[address.to_string()], record.ports(Plane::Zone));
     file.text += &production::settings(record);
-    if record.node > 0 {
+    if record.node_in(Plane::Zone) > 0 {
         file.text += &configuration::cluster(Plane::Zone, record.node, &record.members);
     }
     file
@@ -242,12 +307,12 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
     production::prepare(record, Plane::Zone)?;
     journal.write_unless_edited(&file, arguments.force)?;
     journal.start(CONTROL_PLANE, &[&file.path])?;
-    ready(CONTROL_PLANE, DIAGNOSTICS)?;
+    ready(CONTROL_PLANE, record.ports(Plane::Zone).diagnostics)?;
     // A zone that has lost its data gets its former CA back when it connects, so each attempt reads the CA again.
-    let has_mesh = || LocalClient::of(Plane::Zone).is_ok_and(|mut local| local.has_mesh(MESH));
-    LocalClient::of(Plane::Zone)?;
+    let has_mesh = || record.client(Plane::Zone).is_ok_and(|mut local| local.has_mesh(MESH));
+    record.client(Plane::Zone)?;
     // A standby node counts as online, because only the active node connects to the global control plane.
-    let online = || ((plane::is_online() || node::stands_by()) && has_mesh()).then_some(());
+    let online = || ((plane::is_online(record.ports(Plane::Zone)) || node::stands_by(record)) && has_mesh()).then_some(());
     if online().is_none() {
         eprintln!("Waiting until the zone is online at {}", record.global.join(", "));
     }
@@ -263,7 +328,7 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
     if !Path::new(&token).is_file() {
         journal.write(&File::new(
             token,
-            LocalClient::of(Plane::Zone)?.ingress_token(MESH, &node::ingress(record.node))?,
+            record.client(Plane::Zone)?.ingress_token(MESH, &node::ingress(record.node))?,
             Reader::Proxies,
         ))?;
     }

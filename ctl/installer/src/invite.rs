@@ -1,7 +1,7 @@
 //! Issues the token with which a service on another machine joins the mesh.
 use clap::Args;
 
-use crate::plane::{LocalClient, Plane};
+use crate::plane::Plane;
 use crate::record::Record;
 use crate::stop::{InstallError, Result};
 use crate::system;
@@ -30,10 +30,13 @@ pub(crate) fn invite(arguments: &Invite) -> Result<()> {
             "this machine is not a zone: run this command on the zone's machine",
         ));
     }
-    let mut zone = LocalClient::of(Plane::Zone)?;
+    let mut zone = record.client(Plane::Zone)?;
     // Ask the control plane, because local files do not list nodes that joined later.
     record.members = zone.nodes()?;
-    let addresses: Vec<String> = record.hosts().iter().map(|host| format!("https://{host}:5682")).collect();
+    // That name belongs to a global control plane on this machine, and the zone's certificate lacks it.
+    record.advertised.clear();
+    let port = record.ports(Plane::Zone).api;
+    let addresses: Vec<String> = record.hosts().iter().map(|host| format!("https://{host}:{port}")).collect();
     let made = zone.invite(
         &arguments.mesh,
         &arguments.name,

@@ -32,16 +32,19 @@ fn name(record: &Record, plane: Plane) -> &str {
     }
 }
 
-/// Adds or updates root's `ursactl` context for the control plane on this machine. If root has selected another context, that selection is
+/// Adds or updates root's `ursactl` context for each control plane on this machine. If root has selected another context, that selection is
 /// kept.
 pub(crate) fn login(record: &Record) -> Result<()> {
-    let Some(plane) = record.plane() else { return Ok(()) };
+    record.planes().try_for_each(|plane| add_context(record, plane))
+}
+
+fn add_context(record: &Record, plane: Plane) -> Result<()> {
     let failed = |why: Error| InstallError::failed(format!("ursactl is not logged in here: {why}"));
     let context = Context {
         name: name(record, plane).to_owned(),
         addresses: match plane {
             // For a zone, localhost is enough: if this node is on standby, it forwards requests to the active node.
-            Plane::Zone => vec!["localhost:5682".to_owned()],
+            Plane::Zone => vec![format!("localhost:{}", record.ports(plane).api)],
             // List all nodes, because `ursactl zone enroll` copies the context's addresses into enrolment tokens, and zones must find every
             // node.
             Plane::Global => record.hosts().iter().map(|host| format!("{host}:5682")).collect(),
@@ -77,8 +80,7 @@ pub(crate) fn tell_problems(record: &Record, check: Check) {
 }
 
 /// Removes the context, and the file if there is nothing else in it.
-pub(crate) fn logout(record: &Record) -> Result<()> {
-    let Some(plane) = record.plane() else { return Ok(()) };
+pub(crate) fn logout(record: &Record, plane: Plane) -> Result<()> {
     let file = file()?;
     if !file.exists() {
         return Ok(());

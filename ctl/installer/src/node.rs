@@ -18,7 +18,7 @@ use ursa_pki::node::{ClusterCa, ClusterName};
 use crate::configuration::{self, ca_file, global_file, node_file};
 use crate::files::{CREDENTIALS, File, Journal, Reader};
 use crate::login::login;
-use crate::plane::{LocalClient, Plane, hosts};
+use crate::plane::{Plane, hosts};
 use crate::record::Record;
 use crate::stop::{InstallError, Result};
 use crate::system;
@@ -127,7 +127,7 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
     if record.node == 0 {
         become_first(&mut record, plane, &ca, &material)?;
     }
-    let mut local = LocalClient::of(plane)?;
+    let mut local = record.client(plane)?;
     // Use the control plane's list of nodes. The local record also lists machines that were invited but never joined, and those may be
     // invited again.
     if local.nodes()?.values().any(|node| *node == host_port(arguments.address, PORT)) {
@@ -290,8 +290,8 @@ pub(crate) fn is_among_others() -> bool {
 }
 
 /// Whether this node is on standby, so that another node holds the connection to the global control plane.
-pub(crate) fn stands_by() -> bool {
-    standing().is_some_and(|standing| standing.role == "follower" && standing.active.is_some())
+pub(crate) fn stands_by(record: &Record) -> bool {
+    !record.is_global && standing().is_some_and(|standing| standing.role == "follower" && standing.active.is_some())
 }
 
 /// Refuses a node token if this machine cannot be the node that the token was issued for.

@@ -27,6 +27,19 @@ pub(crate) enum Plane {
     Global,
 }
 
+/// The ports that both kinds of control plane have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ports {
+    pub api: u16,
+    pub diagnostics: u16,
+}
+
+impl Ports {
+    pub(crate) const USUAL: Self = Self { api: 5682, diagnostics: DIAGNOSTICS };
+    /// The ports of a zone on the machine of the global control plane.
+    pub(crate) const BESIDE_GLOBAL: Self = Self { api: 5692, diagnostics: 5690 };
+}
+
 impl Plane {
     pub(crate) fn unit(self) -> &'static str {
         match self {
@@ -103,10 +116,10 @@ pub(crate) struct LocalClient(Client);
 
 impl LocalClient {
     /// Creates the client. The control plane must have started once, because that creates its CA and administrator's token.
-    pub(crate) fn of(plane: Plane) -> Result<Self> {
+    pub(crate) fn of(plane: Plane, ports: Ports) -> Result<Self> {
         let context = Context {
             // A standby node of a zone forwards the connection to the active one.
-            addresses: vec!["localhost:5682".to_owned()],
+            addresses: vec![format!("localhost:{}", ports.api)],
             ca: read(&plane.ca())?,
             token: plane.administrator()?,
             ..Context::default()
@@ -143,6 +156,27 @@ impl LocalClient {
     /// Whether the mesh exists here. A zone gets it from its global control plane.
     pub(crate) fn has_mesh(&mut self, mesh: &str) -> bool {
         matches!(self.0.find(&format!("/meshes/{mesh}")), Ok(Some(_)))
+    }
+
+    /// Turns mutual TLS on in a new installation. One that has a zone or a MeshIdentity stays as it is, because its calls could break.
+    pub(crate) fn add_first_identity(&mut self, mesh: &str) -> Result<()> {
+        let identities = format!("/meshes/{mesh}/meshidentities");
+        for list in ["/zones", identities.as_str()] {
+            if !self.0.list(list, 1).map_err(|why| asked(&why))?.is_empty() {
+                return Ok(());
+            }
+        }
+        let provider = json!({"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}, "insecureAllowSelfSigned": true}});
+        let identity = json!({"type": "MeshIdentity", "mesh": mesh, "name": "identity",
+            "spec": {"selector": {"dataplane": {"matchLabels": {}}}, "provider": provider}});
+        let written = self.0.call(Method::PUT, &format!("{identities}/identity"), Some(&identity));
+        written.map(drop).map_err(|why| asked(&why))
+    }
+
+    /// Issues an enrolment token for a zone, which reaches this global control plane at the URL `address`.
+    pub(crate) fn invite_zone(&mut self, zone: &str, address: &str) -> Result<EnrolmentToken> {
+        let answer = self.0.call(Method::POST, "/enrolments", Some(&json!({"name": zone, "addresses": [address]})));
+        answer.and_then(|answer| typed(&answer.body)).map_err(|why| asked(&why))
     }
 
     /// Issues the token for the zone's ingress, which is also its egress.
@@ -202,8 +236,8 @@ fn asked(why: &Error) -> InstallError {
 }
 
 /// Whether the zone is connected to its global control plane.
-pub(crate) fn is_online() -> bool {
-    system::ask(DIAGNOSTICS, "/metrics").is_some_and(|(_, metrics)| has_connection(&metrics))
+pub(crate) fn is_online(ports: Ports) -> bool {
+    system::ask(ports.diagnostics, "/metrics").is_some_and(|(_, metrics)| has_connection(&metrics))
 }
 
 /// Whether the metrics show a connection to the global control plane. The metric is missing until the zone first connects.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::files::{CREDENTIALS, Reader, STATE, replace};
-use crate::plane::Plane;
+use crate::plane::{LocalClient, Plane, Ports};
 use crate::stop::{InstallError, Result};
 
 const FILE: &str = "install.json";
@@ -134,13 +134,28 @@ impl Record {
         !self.zone.is_empty()
     }
 
-    /// The control plane on this machine, or `None` if it runs only sidecars.
+    /// The control planes on this machine, the global one first.
+    pub(crate) fn planes(&self) -> impl DoubleEndedIterator<Item = Plane> + use<> {
+        [self.is_global.then_some(Plane::Global), self.is_zone().then_some(Plane::Zone)].into_iter().flatten()
+    }
+
+    /// The control plane that `node`, `members` and `backups` belong to, or `None` if the machine runs only sidecars.
     pub(crate) fn plane(&self) -> Option<Plane> {
-        match (self.is_global, self.is_zone()) {
-            (true, _) => Some(Plane::Global),
-            (_, true) => Some(Plane::Zone),
-            _ => None,
-        }
+        self.planes().next()
+    }
+
+    /// This machine's node id in a control plane, or 0 if it is the only node. A zone beside the global control plane has only one.
+    pub(crate) fn node_in(&self, plane: Plane) -> u64 {
+        if self.is_global && plane == Plane::Zone { 0 } else { self.node }
+    }
+
+    pub(crate) fn ports(&self, plane: Plane) -> Ports {
+        if self.is_global && plane == Plane::Zone { Ports::BESIDE_GLOBAL } else { Ports::USUAL }
+    }
+
+    /// Returns an administrator's client for a control plane of this machine.
+    pub(crate) fn client(&self, plane: Plane) -> Result<LocalClient> {
+        LocalClient::of(plane, self.ports(plane))
     }
 
     /// The hosts of the control plane's nodes, this machine first. IPv6 addresses have brackets.

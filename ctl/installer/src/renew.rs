@@ -20,9 +20,6 @@ use crate::token::claims;
 use crate::units::INGRESS;
 use crate::{discovery, system};
 
-/// URL of the zone control plane on this machine.
-const LOCAL: &str = "https://localhost:5682";
-
 #[derive(Args, Clone, Debug)]
 pub struct Renew {
     /// Renew all tokens, even recent ones
@@ -71,7 +68,7 @@ pub(crate) fn renew(arguments: &Renew) -> Result<()> {
 
 fn credentials(record: &Record) -> Vec<Credential> {
     let (by_zone, its_ca) = match record.is_zone() {
-        true => (vec![LOCAL.to_owned()], Plane::Zone.ca()),
+        true => (vec![format!("https://localhost:{}", record.ports(Plane::Zone).api)], Plane::Zone.ca()),
         false => (record.entrance.clone(), ca_file()),
     };
     let of_proxy = |path: String| Credential {

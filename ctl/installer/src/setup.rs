@@ -8,7 +8,7 @@ use crate::files::File;
 use crate::record::Record;
 use crate::stop::{InstallError, Result};
 use crate::system::{self, is_active};
-use crate::workload::Service;
+use crate::workload::{Service, is_label};
 
 /// Free disk space needed for the store, its snapshots and events. The store refuses writes on a full disk.
 const NEEDED_MEBIBYTES: u64 = 512;
@@ -18,6 +18,9 @@ pub struct Install {
     /// Install a global control plane, to which zones connect; needs no token
     #[arg(long, conflicts_with = "token_file")]
     pub global: bool,
+    /// With --global: make this machine a zone too. A new installation also gets mutual TLS, so calls need `ursactl allow`
+    #[arg(long, value_name = "NAME", requires = "global", conflicts_with_all = ["token_file", "relay"], value_parser = zone)]
+    pub zone: Option<String>,
     /// File with the token from an administrator, or `-` for standard input; or put the token itself in URSA_ENROLMENT_TOKEN
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
@@ -35,7 +38,10 @@ pub struct Install {
     /// data folder, and daily backups
     #[arg(long)]
     pub production: bool,
-    #[command(flatten, next_help_heading = "For the token of a workload")]
+    /// On the machine of a zone: also add this workload, as `ursactl vm add-workload` does
+    #[arg(long, value_name = "NAME")]
+    pub workload: Option<String>,
+    #[command(flatten, next_help_heading = "For --workload, or the token of a workload")]
     pub service: Service,
     /// Folder of an unpacked bundle. If the package `ursa` is not installed yet, it is installed from there; install.sh sets this flag
     #[arg(long, value_name = "DIR", help_heading = "Installation")]
@@ -46,6 +52,14 @@ pub struct Install {
     /// Overwrite files that were edited by hand
     #[arg(long, help_heading = "Installation")]
     pub force: bool,
+}
+
+/// Validates the name of a zone beside the global control plane, whose context is called `global`.
+fn zone(text: &str) -> std::result::Result<String, String> {
+    match is_label(text) && text != "global" {
+        true => Ok(text.to_owned()),
+        false => Err("take a to z, 0 to 9 and -, such as east, but not `global`".to_owned()),
+    }
 }
 
 /// Validates the name of a relay zone, which may be empty.

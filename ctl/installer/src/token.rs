@@ -78,7 +78,7 @@ impl Token {
     }
 
     /// Parses a token. Lines that begin with `#` are comments.
-    fn parse(text: &str) -> std::result::Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> std::result::Result<Self, String> {
         let lines = text
             .lines()
             .map(str::trim)

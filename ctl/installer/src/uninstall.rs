@@ -7,7 +7,7 @@ use clap::Args;
 use crate::files::{CONFIGURATION, STATE};
 use crate::login::logout;
 use crate::packages::{Packages, remove};
-use crate::plane::{LocalClient, Plane};
+use crate::plane::Plane;
 use crate::record::Record;
 use crate::stop::{InstallError, Result};
 use crate::units::{BACKUP_TIMER, INGRESS_UNIT, TIMER};
@@ -42,9 +42,8 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
     // Wait for other package installations before stopping anything.
     let package = package.map(|package| package.lock().map(|lock| (package, lock))).transpose()?;
 
-    let plane = record.plane();
-    if let Some(plane) = plane.filter(|_| record.node > 0) {
-        leave(plane, record.node)?;
+    if let Some(plane) = record.plane().filter(|_| record.node > 0) {
+        leave(&record, plane)?;
     }
     stop(TIMER);
     staged::unstage()?;
@@ -61,10 +60,10 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
         eprintln!("Draining the ingress");
         stop(INGRESS_UNIT);
     }
-    if let Some(plane) = plane {
+    for plane in record.planes().rev() {
         stop(plane.unit());
         if !arguments.keep_data
-            && let Err(why) = logout(&record)
+            && let Err(why) = logout(&record, plane)
         {
             eprintln!("warning: {why}");
         }
@@ -87,7 +86,9 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
         }
         println!("Ursa is removed, with all its data.");
     }
-    if record.is_zone() && record.members.len() < 2 {
+    let has_other_nodes = record.members.len() > 1;
+    let leaves_zone_behind = if record.is_global { has_other_nodes } else { !has_other_nodes };
+    if record.is_zone() && leaves_zone_behind {
         println!(
             "The global control plane still knows the zone {}, which this machine may not change. There: ursactl delete zone {}",
             record.zone, record.zone
@@ -97,7 +98,8 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
 }
 
 /// Removes this node from its group, so that the others do not wait for it. Call it before stopping anything: the group may need this node's vote.
-fn leave(plane: Plane, id: u64) -> Result<()> {
+fn leave(record: &Record, plane: Plane) -> Result<()> {
+    let id = record.node;
     let refused = |why: &str| {
         Err(InstallError::refused(format!(
             "removing this node now would lose the quorum{why}. First start the unreachable nodes, or remove a lost one \
@@ -107,7 +109,7 @@ fn leave(plane: Plane, id: u64) -> Result<()> {
     if !node::can_leave() {
         return refused("");
     }
-    match LocalClient::of(plane).and_then(|mut local| local.remove_node(id)) {
+    match record.client(plane).and_then(|mut local| local.remove_node(id)) {
         Ok(()) => Ok(()),
         // The group still has a quorum, so its leader must have rejected the removal. Stop here, because the leader knows best which nodes
         // are reachable.
@@ -126,12 +128,13 @@ fn confirmed(record: &Record) -> Result<bool> {
     if !std::io::stdin().is_terminal() {
         return Err(InstallError::usage("there is no terminal to ask on: pass --yes"));
     }
-    let what = match record.plane() {
-        Some(Plane::Zone) => format!("the zone {}", record.zone),
-        Some(Plane::Global) if record.members.len() < 2 => "the global control plane, with all policies,".to_owned(),
-        Some(Plane::Global) => "this node of the global control plane".to_owned(),
-        None => "Ursa".to_owned(),
+    let describe = |plane| match plane {
+        Plane::Zone => format!("the zone {}", record.zone),
+        Plane::Global if record.members.len() < 2 => "the global control plane, with all policies,".to_owned(),
+        Plane::Global => "this node of the global control plane".to_owned(),
     };
+    let what = record.planes().map(describe).reduce(|global, zone| format!("{global} and {zone}"));
+    let what = what.unwrap_or_else(|| "Ursa".to_owned());
     print!(
         "Remove {what} from this machine, and take {} services out of the mesh? [y/N] ",
         record.workloads.len()

@@ -14,7 +14,7 @@ use crate::plane::{self, Plane};
 use crate::record::{Record, Workload};
 use crate::stop::{InstallError, Result};
 use crate::system::{self, wait_for};
-use crate::units::{DIAGNOSTICS, INGRESS_READINESS, INGRESS_UNIT, ready};
+use crate::units::{INGRESS_READINESS, INGRESS_UNIT, ready};
 use crate::workload::redirect_to;
 use crate::{node, staged};
 
@@ -74,7 +74,7 @@ pub(crate) fn upgrade_to(bundle: &Path, otherwise: Otherwise) -> Result<()> {
     // Take the package lock before anything is stopped.
     let lock = kind.lock()?;
     let was_connected = is_connected(&record);
-    let effect = match record.is_zone() && record.node == 0 {
+    let effect = match record.is_zone() && record.node_in(Plane::Zone) == 0 {
         true => "Calls from other zones fail while this zone's only ingress restarts",
         false => "Traffic continues meanwhile",
     };
@@ -117,12 +117,12 @@ fn prepare(present: &Path, record: &Record) -> Result<()> {
     let keep = || -> Result<()> {
         fresh(UNFINISHED)?;
         copy(present, Path::new(UNFINISHED))?;
-        if let Some(plane) = record.plane() {
+        for plane in record.planes() {
             system::run("systemctl", &["stop", plane.unit()])?;
             // Do not back up the data if this node is one of several, because the other nodes have the data too. Restoring an older backup
             // would lose writes that this node has acknowledged.
-            if record.node > 0 {
-                return Ok(());
+            if record.node_in(plane) > 0 {
+                continue;
             }
             // Copy the data under a temporary name and rename it when it is complete, so that a rollback never restores a partial copy.
             let part = Path::new(UNFINISHED).join("part");
@@ -135,8 +135,8 @@ fn prepare(present: &Path, record: &Record) -> Result<()> {
         for done in [
             remove(UNFINISHED),
             record
-                .plane()
-                .map_or(Ok(()), |plane| system::run("systemctl", &["start", plane.unit()]).map(drop)),
+                .planes()
+                .try_for_each(|plane| system::run("systemctl", &["start", plane.unit()]).map(drop)),
         ] {
             if let Err(why) = done {
                 eprintln!("warning: {why}");
@@ -150,14 +150,13 @@ fn kept_data(folder: &str, plane: Plane) -> PathBuf {
     Path::new(folder).join(name)
 }
 
-/// Whether the control plane works. A zone must be connected to the global control plane or be on standby. A global control plane
+/// Whether each control plane works. A zone must be connected to the global control plane or be on standby. A global control plane
 /// must have a leader.
 fn is_connected(record: &Record) -> bool {
-    match record.plane() {
-        Some(Plane::Zone) => plane::is_online() || node::stands_by(),
-        Some(Plane::Global) => node::standing().is_some_and(|standing| standing.active.is_some()),
-        None => false,
-    }
+    record.planes().all(|plane| match plane {
+        Plane::Zone => plane::is_online(record.ports(Plane::Zone)) || node::stands_by(record),
+        Plane::Global => node::standing().is_some_and(|standing| standing.active.is_some()),
+    })
 }
 
 /// Unpacks the bundle, finds its package, and checks that the package is undamaged.
@@ -195,8 +194,8 @@ fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool,
 
 /// Restarts the control plane and then each proxy, waiting for each to be ready.
 fn start_all(record: &Record, otherwise: Otherwise) -> Result<()> {
-    if let Some(plane) = record.plane() {
-        restart(plane.unit(), DIAGNOSTICS)?;
+    for plane in record.planes() {
+        restart(plane.unit(), record.ports(plane).diagnostics)?;
     }
     if record.is_zone() {
         restart(INGRESS_UNIT, INGRESS_READINESS)?;
@@ -244,7 +243,7 @@ fn go_back(kind: Packages, record: &Record, lock: &Lock) -> Result<()> {
     let package = kind
         .find(Path::new(UNFINISHED))
         .ok_or_else(|| InstallError::failed(format!("the package in {UNFINISHED} is gone")))?;
-    if let Some(plane) = record.plane() {
+    for plane in record.planes() {
         system::run("systemctl", &["stop", plane.unit()])?;
         let data = kept_data(UNFINISHED, plane);
         if data.is_dir() {
@@ -283,7 +282,7 @@ pub(crate) fn return_to_previous() -> Result<()> {
         .ok_or_else(|| InstallError::refused("there is no version to go back to: this machine was not upgraded, or went back already"))?;
     let level = |folder: &Path| fs::read(folder.join(LEVEL)).ok();
     let can_read = |plane: Plane| level(Path::new(plane.data())) == level(&kept_data(PREVIOUS, plane));
-    if record.plane().is_some_and(|plane| record.node == 0 && !can_read(plane)) {
+    if record.planes().any(|plane| record.node_in(plane) == 0 && !can_read(plane)) {
         return Err(InstallError::refused(
             "the previous version cannot read the current data. To use it, reinstall: `ursactl vm uninstall`, and install.sh of its bundle",
         ));

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::configuration::{self, ca_file, first, names, redirection};
 use crate::files::{CONFIGURATION, File, Journal, Reader, STATE, WORKLOADS};
-use crate::plane::{LocalClient, Plane};
+use crate::plane::Plane;
 use crate::record::{MAX_WORKLOADS, Record, Workload};
 use crate::stop::{InstallError, MachineState, Result};
 use crate::system::{self, PROGRAMS, answers, wait_for};
@@ -93,7 +93,7 @@ pub(crate) fn add(arguments: &Add) -> Result<()> {
         ));
     }
     let workload = plan(&record, &arguments.name, &arguments.mesh, &arguments.service, arguments.force)?;
-    let mut zone = LocalClient::of(Plane::Zone)?;
+    let mut zone = record.client(Plane::Zone)?;
     if !zone.has_mesh(&arguments.mesh) {
         return Err(InstallError::refused(format!(
             "the zone has no mesh {:?}: `ursactl get meshes` lists them",
@@ -136,13 +136,18 @@ pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &Service, f
     Ok(workload)
 }
 
-fn choose(record: &Record, name: &str, mesh: &str, service: &Service, force: bool) -> Result<Workload> {
-    let is_label = (1..=63).contains(&name.len())
+/// Whether a name is a DNS label that begins with a letter.
+pub(crate) fn is_label(name: &str) -> bool {
+    (1..=63).contains(&name.len())
         && name.starts_with(|c: char| c.is_ascii_lowercase())
         && !name.ends_with('-')
-        && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
+        && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-')
+}
+
+/// The part of [`plan`] that needs no installed program.
+pub(crate) fn choose(record: &Record, name: &str, mesh: &str, service: &Service, force: bool) -> Result<Workload> {
     // The ingress' name is reserved, both in the mesh and on this machine.
-    if !is_label || name == INGRESS {
+    if !is_label(name) || name == INGRESS {
         return Err(InstallError::usage(format!(
             "{name:?} cannot be the name of a workload: take a to z, 0 to 9 and -, such as web-1"
         )));
