@@ -19,6 +19,7 @@ pub(crate) mod gui;
 pub(crate) mod history;
 pub(crate) mod inspect;
 pub(crate) mod rollout;
+pub(crate) mod run;
 pub(crate) mod suggest;
 pub(crate) mod support_bundle;
 pub(crate) mod tap;

@@ -117,6 +117,8 @@ pub enum Command {
     Proxies(get::Proxies),
     /// Check whether a proxy can call a service; if not, show where the call fails and how to fix it
     Why(why::Why),
+    /// Run a program of yours in the running demo, with a sidecar; needs no root
+    Run(commands::run::Run),
     /// Check the control plane, its zones and its proxies, and suggest fixes
     #[command(alias = "analyze")]
     Check(check::Check),
@@ -262,7 +264,10 @@ pub fn parse() -> Cli {
 
 /// Runs the command, prints any error and returns the exit code.
 pub fn run(cli: Cli) -> ExitCode {
+    let Early { context, mesh, address, .. } = &cli.early;
+    let names_a_place = context.is_some() || mesh.is_some() || address.is_some();
     let done = match cli.command.with(cli.early) {
+        Command::Run(_) if names_a_place => Err(Error::usage("`run` works only in the demo's mesh: leave out the flags before it")),
         Command::Vm(command) => return ursa_installer::run(command, check::problems),
         command => dispatch(&command),
     };
@@ -302,6 +307,7 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Proxies(proxies) => proxies.run(),
         Command::Inspect(inspect) => inspect.run(),
         Command::Why(why) => why.run(),
+        Command::Run(run) => run.run(),
         Command::Check(check) => check.run(),
         Command::SupportBundle(bundle) => bundle.run(),
         Command::History(history) => history.run(),

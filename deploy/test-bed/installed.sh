@@ -31,10 +31,9 @@ away=$(mktemp -d "${TMPDIR:-/tmp}/ursa-installed.XXXXXX")
 trap 'rm -rf "$away"' EXIT
 cp "$out"/bin/* "$programs/demo" "$programs/echo-workload" "$away"
 cp "$envoy" "$away/envoy"
-cp -r "$repository/deploy/demo" "$away/resources"
 # An empty folder lies over the repository, for the demo alone.
 result=0
-unshare --map-root-user --mount bash -euc 'mount -t tmpfs none "$1"; cd "$2"; exec ./demo --check --envoy ./envoy --resources resources --out out' \
+unshare --map-root-user --mount bash -euc 'mount -t tmpfs none "$1"; cd "$2"; exec ./demo --check --envoy ./envoy --out out' \
   demo "$repository" "$away" || result=$?
 rm -rf "$out/demo"
 cp -r "$away/out" "$out/demo"

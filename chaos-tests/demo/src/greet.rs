@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use serde_json::{Map, json};
 use tokio::time::Instant;
 use ursa_harness::client::Api;
 use ursa_harness::mesh::bring_up;
@@ -104,6 +105,7 @@ pub async fn start(demo: &mut Demo, options: &Options, show: Show) -> anyhow::Re
         return Ok(None);
     }
     log_in(demo, options).await?;
+    describe_for_run(demo)?;
     answers(demo).await?;
     print_progress("the first successful call from the frontend to the backend", began);
     let began = Instant::now();
@@ -169,6 +171,17 @@ async fn log_in(demo: &Demo, options: &Options) -> anyhow::Result<()> {
     std::fs::write(&file, lines.join("\n") + "\n").with_context(|| format!("cannot write {}", file.display()))
 }
 
+/// Writes the file from which `ursactl run` learns how to start a sidecar in each zone.
+fn describe_for_run(demo: &Demo) -> anyhow::Result<()> {
+    let (paths, mut zones) = (&demo.places, Map::new());
+    for zone in &demo.topology.zones {
+        let name = zone.control_plane();
+        zones.insert(zone.name.clone(), json!({"ip": zone.ip, "ca_file": paths.ca_file(&name), "token_file": paths.admin_token_file(&name)}));
+    }
+    let text = json!({"dataplane": paths.program("dataplane"), "envoy": paths.envoy, "zones": zones}).to_string();
+    std::fs::write(paths.data.join("run.json"), text).context("cannot write run.json")
+}
+
 /// Quotes a path for the shell, if it needs quoting.
 fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
@@ -218,12 +231,12 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
         ],
     );
     add(
-        &"Delete the frontend's permission. Now the answer is \"RBAC: access denied\":",
-        &["ursactl delete meshtrafficpermission allow-frontend --wait".to_owned(), call],
+        &"Deny the frontend's calls. Now the answer is \"RBAC: access denied\":",
+        &["ursactl deny frontend backend".to_owned(), call],
     );
     add(
-        &"Restore the permission:",
-        &[format!("ursactl apply -f {} --wait", resource("allow-frontend.yaml"))],
+        &"Allow them again:",
+        &["ursactl allow frontend backend".to_owned()],
     );
     add(
         &"Roll out a timeout that is too short, while calls run. It reaches one zone, and Ursa rolls it back:",
@@ -235,6 +248,7 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
             ),
         ],
     );
+    add(&"Put a program of your own into the mesh:", &["ursactl run orders --port 8000 -- python3 -m http.server 8000 --bind 127.0.0.1".to_owned()]);
     add(&"Addresses", &addresses(demo));
     text += "\nMore to try: docs/start/demo.md. Ctrl-C stops everything.\n";
     Ok(text)

@@ -9,6 +9,7 @@
 use anyhow::Context as _;
 use ursa_harness::mesh::{Demo, Options, bring_up, conduct, identity, topology::Topology};
 
+pub mod files;
 pub mod greet;
 pub mod manual;
 pub mod names;

@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Parser;
-use ursa_demo::{manual, names, run, run_by_name, shop};
+use ursa_demo::{files, manual, names, run, run_by_name, shop};
 use ursa_harness::mesh::Options;
 
 /// Starts a global control plane of three nodes, two zones, a frontend, a backend and a small shop with real Envoys on loopback, and shows what they do.
 #[derive(Debug, Parser)]
-#[command(version, subcommand_negates_reqs = true)]
+#[command(version)]
 struct Args {
     #[command(subcommand)]
     command: Option<Command>,
@@ -26,15 +26,15 @@ struct Args {
     /// This process already runs in that network namespace
     #[arg(long, hide = true, requires = "by_name")]
     inside: bool,
-    /// The Envoy binary
-    #[arg(long, env = "ENVOY_BIN", value_name = "PATH", required = true)]
+    /// The Envoy binary [default: beside the programs, that of `make envoy`, or on the PATH]
+    #[arg(long, env = "ENVOY_BIN", value_name = "PATH")]
     envoy: Option<PathBuf>,
     /// Folder for the report, data and logs
     #[arg(long, default_value = "target/demo", value_name = "DIR")]
     out: PathBuf,
-    /// Folder of the resource files
-    #[arg(long, default_value = "deploy/demo", value_name = "DIR")]
-    resources: PathBuf,
+    /// Folder of the resource files [default: deploy/demo, or else a built-in copy]
+    #[arg(long, value_name = "DIR")]
+    resources: Option<PathBuf>,
     /// Folder of the built programs [default: the folder of this program]
     #[arg(long, value_name = "DIR")]
     bin: Option<PathBuf>,
@@ -103,10 +103,10 @@ async fn demo(args: Args) -> anyhow::Result<bool> {
         .or_else(|| Some(here.parent()?.to_owned()))
         .context("cannot find the folder of the programs: use --bin")?;
     let options = Options {
+        resources: args.resources.map_or_else(|| files::resources(&args.out), Ok)?,
+        envoy: args.envoy.map_or_else(|| files::envoy(&bin), Ok)?,
         out: args.out,
-        resources: args.resources,
         bin,
-        envoy: args.envoy.unwrap_or_default(),
         check: args.check,
         nodes: args.nodes,
         changes: args.changes,

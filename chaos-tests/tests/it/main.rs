@@ -5,6 +5,7 @@ mod bench;
 mod check;
 mod clouds;
 mod drain;
+mod first_hour;
 mod gui;
 mod in_effect;
 mod leaks;
