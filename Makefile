@@ -94,12 +94,20 @@ demo-names: prerequisites ## demo: an application calls services by name, in a n
 # The simulation is a build of its own: its store has hooks for faults, which no program has.
 # nextest prints no output of tests that pass, so skipped ones are read from its report. It does not run the examples in doc comments.
 test: prerequisites envoy ## first: run all tests except those of make nightly | SLACK=n allows more time on a busy machine
+	@.ci/testable
 	@.ci/tools cargo-nextest
 	@failed=0; ENVOY_BIN="$(envoy_bin)" $(CARGO) nextest run --locked || failed=1; \
 	  grep -sho 'SKIPPED [^<]*' target/nextest/default/junit.xml || true; \
 	  $(CARGO) nextest run --locked -p ursa-simulation --profile simulation || failed=1; \
 	  $(CARGO) test --locked --quiet --no-fail-fast --doc -p ursa-features -p ursa-runtime -p ursa-store || failed=1; \
 	  exit $$failed
+
+# With ursa-features, the other targets reuse what this one compiles.
+PURE_CRATES := model policy state questions diagnosis pki traffic rollout zone-world zone-envoy zone-xds
+.PHONY: test-quick
+test-quick: ## first: test the crates without I/O; needs no Envoy, root, namespaces or Linux
+	@.ci/prerequisites quick
+	$(CARGO) test --locked --quiet --no-fail-fast --tests -p ursa-features $(addprefix -p ursa-,$(PURE_CRATES))
 
 # .config/nextest.toml names them.
 test-long: prerequisites envoy ## test: run the few tests that take minutes each, which make test leaves out
@@ -389,7 +397,7 @@ test-upgrade: prerequisites envoy ## test: upgrade machines and clusters from th
 	@rm -rf $(last_release)/source && mkdir -p $(last_release)/source
 	git archive $(LAST_RELEASE) | tar -x -C $(last_release)/source
 ifeq ($(OLD),)
-	cd $(last_release)/source && export CARGO_TARGET_DIR=.. && $(CARGO) build --locked $(machine_programs) && $(call static_plugin)
+	cd $(last_release)/source && export CARGO_TARGET_DIR=.. RUSTC_WRAPPER="$(CURDIR)/.cargo/rustc-wrapper" && $(CARGO) build --locked $(machine_programs) && $(call static_plugin)
 endif
 ifneq ($(ON),clusters)
 	@.ci/prerequisites apps
