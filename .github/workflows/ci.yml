@@ -47,3 +47,17 @@ jobs:
           name: logs-${{ github.run_attempt }}
           path: target/ci
           retention-days: 14
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Install the pinned compiler
+        run: |
+          rustup toolchain install "$(cat .github/rust-version)" --no-self-update --profile minimal
+          echo "RUSTUP_TOOLCHAIN=$(cat .github/rust-version)" >>"$GITHUB_ENV"
+      - run: cargo run --locked -p ursactl -- explain meshtimeout
+      - run: make test-quick

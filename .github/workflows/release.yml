@@ -3,6 +3,8 @@ name: release
 on:
   push:
     tags: ["v*"]
+  # A rehearsal, which publishes nothing.
+  workflow_dispatch:
 permissions:
   contents: read
 jobs:
@@ -24,7 +26,7 @@ jobs:
         id: names
         run: |
           version=$(deploy/version.sh)
-          [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "Cargo.toml has the version $version, so the tag must be v$version"; exit 1; }
+          [[ $GITHUB_REF_TYPE != tag || $GITHUB_REF_NAME == "v$version" ]] || { echo "Cargo.toml has the version $version, so the tag must be v$version"; exit 1; }
           printf '%s\n' "version=$version" "prefix=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/" >>"$GITHUB_OUTPUT"
       - uses: ./.github/actions/prepare
       # The container gets the runner's Go, because Debian 12 has no package that is new enough.
@@ -43,8 +45,38 @@ jobs:
           overwrite: true
           retention-days: 7
 
+  macos:
+    needs: build
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Install the pinned compiler
+        run: |
+          rustup toolchain install "$(cat .github/rust-version)" --no-self-update --profile minimal --target x86_64-apple-darwin
+          echo "RUSTUP_TOOLCHAIN=$(cat .github/rust-version)" >>"$GITHUB_ENV"
+      - name: Build ursactl for both processors
+        env:
+          FILE: ursactl_${{ needs.build.outputs.version }}_macos
+          URSACTL_DEFAULT_REGISTRY: ${{ needs.build.outputs.prefix }}
+          CARGO_PROFILE_RELEASE_DEBUG: "false"
+        run: |
+          URSA_COMMIT=${GITHUB_SHA:0:12} cargo build --locked --release -p ursactl --target aarch64-apple-darwin --target x86_64-apple-darwin
+          lipo -create -output "$FILE" target/*-apple-darwin/release/ursactl
+          "./$FILE" --version
+      - uses: actions/upload-artifact@v7
+        with:
+          name: release-macos
+          path: ursactl_*_macos
+          if-no-files-found: error
+          overwrite: true
+          retention-days: 7
+
   publish:
-    needs: [test, build]
+    if: github.event_name == 'push'
+    needs: [test, build, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -58,8 +90,11 @@ jobs:
           persist-credentials: false
       - uses: actions/download-artifact@v8
         with:
-          name: release-files
+          pattern: release-*
+          merge-multiple: true
           path: files
+      - run: sha256sum ursactl_*_macos >>SHA256SUMS
+        working-directory: files
       - name: Sign all files
         uses: actions/attest@v4
         with:

@@ -5,7 +5,7 @@
 #
 # In:    ARCHES="amd64 arm64". PREFIX=registry.example.com/ is the registry that the images and charts name. PROFILE=debug builds faster, for tests.
 # Out:   the files, in OUT, which is replaced.
-# Note:  it runs on Debian 12, x86-64: the programs and the images get the C library of the machine that builds.
+# Note:  it runs on Debian 12, x86-64: the images get the packages of that release.
 set -euo pipefail
 [ $# = 1 ] || { sed -n '2,/^set/s/^# \{0,1\}//p' "$0"; exit 2; }
 out=$(realpath -m "$1")
@@ -30,7 +30,7 @@ done
 # Nothing of this machine, this folder or this hour may reach a file. Source: https://reproducible-builds.org/docs/
 umask 022
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) URSA_COMMIT=$(git rev-parse --short=12 HEAD)
-export SOURCE_DATE_EPOCH URSA_COMMIT PREFIX LC_ALL=C TZ=UTC VERSION=$version TAG=$version
+export SOURCE_DATE_EPOCH URSA_COMMIT PREFIX LC_ALL=C TZ=UTC VERSION=$version TAG=$version URSACTL_DEFAULT_REGISTRY=$PREFIX
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 files=$work/files
@@ -92,6 +92,9 @@ for arch in $ARCHES; do
   for image in ursa ursa-proxy; do mv "$work/images/$image.tar" "$files/$image-image_$suffix.tar"; done
   deploy/release/sbom.py "$machine-unknown-linux-gnu" "$SYSTEM/envoy" "$files"/*-image_"$suffix".tar >"$files/ursa-sbom_$suffix.cdx.json"
 done
+
+# The workflow adds ursactl for macOS, which has a few other libraries.
+deploy/release/licences.py aarch64-apple-darwin >"$files/ursa-licences_${version}_macos.txt"
 
 echo "== charts"
 git archive HEAD:deploy/charts | tar -x -C "$work"

@@ -14,7 +14,7 @@ programs=$1 envoy=$3
 mkdir -p "$2"
 out=$(cd "$2" && pwd)
 : "${KINDS:=deb rpm}" "${VERSION:=$("$here/../version.sh")}"
-# The oldest C library that the package may ask for: that of RHEL 9 and Ubuntu 22.04. nfpm.yaml says it too.
+# The oldest C library that the package may ask for: that of RHEL 9 and Ubuntu 22.04. nfpm.yaml and .cargo/rustc-wrapper say it too.
 GLIBC=2.34
 
 die() { printf 'vm-bundle: %s\n' "$*" >&2; exit 1; }
@@ -39,7 +39,7 @@ cp "${LICENCES:-$here/../../LICENSE}" "$work/copyright"
 for program in "$work"/programs/*; do
   needed=$(grep -aoE 'GLIBC_2\.[0-9]+' "$program" | sort -uV | tail -1)
   [ "$(printf '%s\n' "GLIBC_$GLIBC" "$needed" | sort -V | tail -1)" = "GLIBC_$GLIBC" ] ||
-    die "$(basename "$program") needs $needed, and the oldest systems have GLIBC_$GLIBC: build it on an older one"
+    die "$(basename "$program") needs $needed, and the oldest systems have GLIBC_$GLIBC: unset RUSTC_WRAPPER, run \`cargo clean\`, and build it again"
 done
 
 bundle=ursa-$VERSION-linux-$arch
