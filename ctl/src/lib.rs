@@ -197,7 +197,10 @@ impl Command {
             | Self::Edit(edit::Edit { place, .. })
             | Self::Delete(delete::Delete { place, .. })
             | Self::Allow(allow::Allow { place, .. })
-            | Self::Deny(allow::Deny { calls: allow::Allow { place, .. }, .. })
+            | Self::Deny(allow::Deny {
+                calls: allow::Allow { place, .. },
+                ..
+            })
             | Self::Events(events::Events { place, .. })
             | Self::Traffic(traffic::Traffic { place, .. })
             | Self::Tap(tap::Tap { place, .. })
@@ -264,7 +267,9 @@ pub fn parse() -> Cli {
 
 /// Runs the command, prints any error and returns the exit code.
 pub fn run(cli: Cli) -> ExitCode {
-    let Early { context, mesh, address, .. } = &cli.early;
+    let Early {
+        context, mesh, address, ..
+    } = &cli.early;
     let names_a_place = context.is_some() || mesh.is_some() || address.is_some();
     let done = match cli.command.with(cli.early) {
         Command::Run(_) if names_a_place => Err(Error::usage("`run` works only in the demo's mesh: leave out the flags before it")),

@@ -31,6 +31,9 @@ pub fn resources(out: &Path) -> anyhow::Result<PathBuf> {
 pub fn envoy(bin: &Path) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let near = ["envoy", "../../.env-tools/envoy/bin-envoy"].map(|name| bin.join(name));
-    let mut all = near.into_iter().chain(std::env::split_paths(&path).map(|folder| folder.join("envoy")));
-    all.find(|file| file.is_file()).context("there is no Envoy: run `make envoy`, or name one with --envoy")
+    let mut all = near
+        .into_iter()
+        .chain(std::env::split_paths(&path).map(|folder| folder.join("envoy")));
+    all.find(|file| file.is_file())
+        .context("there is no Envoy: run `make envoy`, or name one with --envoy")
 }

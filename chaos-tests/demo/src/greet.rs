@@ -176,7 +176,10 @@ fn describe_for_run(demo: &Demo) -> anyhow::Result<()> {
     let (paths, mut zones) = (&demo.places, Map::new());
     for zone in &demo.topology.zones {
         let name = zone.control_plane();
-        zones.insert(zone.name.clone(), json!({"ip": zone.ip, "ca_file": paths.ca_file(&name), "token_file": paths.admin_token_file(&name)}));
+        zones.insert(
+            zone.name.clone(),
+            json!({"ip": zone.ip, "ca_file": paths.ca_file(&name), "token_file": paths.admin_token_file(&name)}),
+        );
     }
     let text = json!({"dataplane": paths.program("dataplane"), "envoy": paths.envoy, "zones": zones}).to_string();
     std::fs::write(paths.data.join("run.json"), text).context("cannot write run.json")
@@ -234,10 +237,7 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
         &"Deny the frontend's calls. Now the answer is \"RBAC: access denied\":",
         &["ursactl deny frontend backend".to_owned(), call],
     );
-    add(
-        &"Allow them again:",
-        &["ursactl allow frontend backend".to_owned()],
-    );
+    add(&"Allow them again:", &["ursactl allow frontend backend".to_owned()]);
     add(
         &"Roll out a timeout that is too short, while calls run. It reaches one zone, and Ursa rolls it back:",
         &[
@@ -248,7 +248,10 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
             ),
         ],
     );
-    add(&"Put a program of your own into the mesh:", &["ursactl run orders --port 8000 -- python3 -m http.server 8000 --bind 127.0.0.1".to_owned()]);
+    add(
+        &"Put a program of your own into the mesh:",
+        &["ursactl run orders --port 8000 -- python3 -m http.server 8000 --bind 127.0.0.1".to_owned()],
+    );
     add(&"Addresses", &addresses(demo));
     text += "\nMore to try: docs/start/demo.md. Ctrl-C stops everything.\n";
     Ok(text)

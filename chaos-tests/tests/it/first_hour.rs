@@ -15,14 +15,21 @@ fn repository(path: &str) -> PathBuf {
 /// Runs a command, and returns all that it has printed, followed by `exit CODE`.
 fn output(command: &mut Command) -> String {
     let done = command.output().unwrap();
-    let text = format!("{}exit {}", String::from_utf8_lossy(&[done.stdout, done.stderr].concat()), done.status.code().unwrap_or(-1));
+    let text = format!(
+        "{}exit {}",
+        String::from_utf8_lossy(&[done.stdout, done.stderr].concat()),
+        done.status.code().unwrap_or(-1)
+    );
     eprintln!("$ {:?}\n{text}", command.get_args().last().unwrap_or_default());
     text
 }
 
 #[track_caller]
 fn expect(output: &str, text: &str, code: u8) {
-    assert!(output.contains(text) && output.ends_with(&format!("exit {code}")), "expected {text:?} and exit {code}:\n{output}");
+    assert!(
+        output.contains(text) && output.ends_with(&format!("exit {code}")),
+        "expected {text:?} and exit {code}:\n{output}"
+    );
 }
 
 /// Returns the commands of the machines' page, each with its machine.
@@ -40,7 +47,10 @@ fn commands_of_page() -> Vec<(String, String)> {
 #[test]
 fn two_machines_need_six_commands_before_their_call() {
     let commands = commands_of_page();
-    assert!(commands.len() <= 7 && commands.last().unwrap().1.starts_with("curl "), "{commands:#?}");
+    assert!(
+        commands.len() <= 7 && commands.last().unwrap().1.starts_with("curl "),
+        "{commands:#?}"
+    );
     assert!(commands.iter().all(|(_, line)| !line.contains(['&', ';', '|'])), "{commands:#?}");
 }
 
@@ -69,7 +79,10 @@ impl Machines {
     /// Runs a command at a terminal, and pastes the token from the output of an earlier command.
     fn paste(&self, machine: &str, line: &str, earlier: &str) -> String {
         let token = earlier.lines().find(|line| line.starts_with("ursa1.")).unwrap();
-        self.on(machine, &format!("script -qec '{}' /dev/null <<<{token}", line.trim_start_matches("sudo ")))
+        self.on(
+            machine,
+            &format!("script -qec '{}' /dev/null <<<{token}", line.trim_start_matches("sudo ")),
+        )
     }
 }
 
@@ -81,7 +94,9 @@ impl Drop for Machines {
 
 #[test]
 fn nightly_two_machines_call_each_other_and_the_shared_one_is_operated() {
-    let (Some(bin), Some(envoy)) = (crate::programs(&PROGRAMS), ursa_test_kit::envoy::find()) else { return };
+    let (Some(bin), Some(envoy)) = (crate::programs(&PROGRAMS), ursa_test_kit::envoy::find()) else {
+        return;
+    };
     if !Machines::script("../possible.sh").arg("machines").status().unwrap().success() {
         return ursa_test_kit::skip("it needs root and x86-64");
     }
@@ -90,11 +105,26 @@ fn nightly_two_machines_call_each_other_and_the_shared_one_is_operated() {
     expect(&output(Machines::script("up.sh").args(Machines::NAMES)), "", 0);
     for (version, receivers, folder) in [("1.0.0", &["east", "west", "more"][..], "/root"), ("1.0.1", &["east"][..], "/opt")] {
         let mut build = Command::new(repository("deploy/vm/build.sh"));
-        expect(&output(build.env("KINDS", "deb").env("VERSION", version).arg(bin).arg(bundles.path()).arg(&envoy)), "", 0);
+        expect(
+            &output(
+                build
+                    .env("KINDS", "deb")
+                    .env("VERSION", version)
+                    .arg(bin)
+                    .arg(bundles.path())
+                    .arg(&envoy),
+            ),
+            "",
+            0,
+        );
         let name = format!("ursa-{version}-linux-amd64.tar.gz");
         for machine in receivers {
             let bundle = std::fs::File::open(bundles.path().join(&name)).unwrap();
-            expect(&output(Machines::shell(machine, &format!("cat >{folder}/{name}")).stdin(bundle)), "", 0);
+            expect(
+                &output(Machines::shell(machine, &format!("cat >{folder}/{name}")).stdin(bundle)),
+                "",
+                0,
+            );
         }
     }
     let east = |line: &str| machines.on("east", line);
@@ -124,37 +154,69 @@ fn nightly_two_machines_call_each_other_and_the_shared_one_is_operated() {
     assert_eq!(east(install).matches("nothing was changed").count(), 3);
     expect(&east("ursactl vm install --global --zone north"), "zone east already", 3);
     let join = "tar xf ursa-*.gz && ursa-*/install.sh --only-calls";
-    expect(&machines.paste("more", join, &east("ursactl vm invite job")), "job is in the mesh", 0);
+    expect(
+        &machines.paste("more", join, &east("ursactl vm invite job")),
+        "job is in the mesh",
+        0,
+    );
     expect(&east("ursactl --context east proxies"), "job", 0);
-    for command in ["renew --all", "upgrade /opt/ursa-*.gz", "rollback", "invite-node 198.18.93.250 >/dev/null"] {
+    for command in [
+        "renew --all",
+        "upgrade /opt/ursa-*.gz",
+        "rollback",
+        "invite-node 198.18.93.250 >/dev/null",
+    ] {
         expect(&east(&format!("ursactl vm {command}")), "", 0);
         until_blocking("the doctor is content", || east("ursactl vm doctor").ends_with("exit 0"));
         expect(&machines.on("west", call), "Directory listing", 0);
     }
-    expect(&east("ursactl vm uninstall --yes; test ! -e .config/ursa; ! pgrep -a '[-]cp$'"), "Ursa is removed", 0);
+    expect(
+        &east("ursactl vm uninstall --yes; test ! -e .config/ursa; ! pgrep -a '[-]cp$'"),
+        "Ursa is removed",
+        0,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nightly_own_programs_join_a_demo_outside_of_the_repository() {
     ursa_test_kit::network::isolate();
-    let (Some(bin), Some(envoy)) = (crate::programs(&PROGRAMS), ursa_test_kit::envoy::find()) else { return };
+    let (Some(bin), Some(envoy)) = (crate::programs(&PROGRAMS), ursa_test_kit::envoy::find()) else {
+        return;
+    };
     let folder = tempfile::tempdir().unwrap();
     let script = |line: &str| format!("cd '{}'; {line}", folder.path().display());
     let fleet = Fleet::new(folder.path()).unwrap();
     let start = |name: &str, line: &str, ready: &str| {
         fleet.start(Spec::new(name, "/bin/bash").arg("-c").arg(script(line))).unwrap();
         let log = || std::fs::read_to_string(fleet.log(name)).unwrap_or_default();
-        Wait::new(ready).deadline(Duration::from_secs(120)).context(log).until_blocking(|| log().contains(ready));
+        Wait::new(ready)
+            .deadline(Duration::from_secs(120))
+            .context(log)
+            .until_blocking(|| log().contains(ready));
     };
-    start("demo", &format!("exec '{}/demo' --nodes 1 --envoy '{}'", bin.display(), envoy.display()), "The mesh is up");
+    start(
+        "demo",
+        &format!("exec '{}/demo' --nodes 1 --envoy '{}'", bin.display(), envoy.display()),
+        "The mesh is up",
+    );
     let serve = "source target/demo/env; exec ursactl run orders --zone west --port 8000 -- python3 -um http.server 8000 --bind 127.0.0.1";
     start("orders", serve, "Serving HTTP");
-    let ursactl = |line: &str| output(Command::new("bash").arg("-c").arg(script(&format!("source target/demo/env; ursactl {line}"))));
+    let ursactl = |line: &str| {
+        output(
+            Command::new("bash")
+                .arg("-c")
+                .arg(script(&format!("source target/demo/env; ursactl {line}"))),
+        )
+    };
     let call = "run store --calls orders -- sh -c 'curl -s --retry 5 $ORDERS_URL'";
     for (line, text, code) in [
         (call, "access denied", 0),
         ("allow store ordres --not-running", "Did you mean orders?", 1),
-        ("allow store orders --not-running --dry-run | ursactl apply --wait -f -", "created", 0),
+        (
+            "allow store orders --not-running --dry-run | ursactl apply --wait -f -",
+            "created",
+            0,
+        ),
         ("allow store orders --not-running", "allows", 0),
         (call, "Directory listing", 0),
         ("deny frontend backend && curl -s 127.0.1.10:20001", "access denied", 0),
@@ -168,7 +230,10 @@ async fn nightly_own_programs_join_a_demo_outside_of_the_repository() {
         expect(&ursactl(line), text, code);
     }
     fleet.terminate("orders", Duration::from_secs(60)).await.unwrap();
-    assert!(std::net::TcpStream::connect("127.0.0.1:8000").is_err(), "the program outlives `ursactl run`");
+    assert!(
+        std::net::TcpStream::connect("127.0.0.1:8000").is_err(),
+        "the program outlives `ursactl run`"
+    );
     until_blocking("the sidecars have left", || {
         let listed = ursactl("proxies");
         listed.contains("frontend") && ["orders", "store", "job"].iter().all(|name| !listed.contains(name))

@@ -93,7 +93,11 @@ pub(crate) fn doctor(arguments: &Doctor) -> Result<()> {
         global(&mut findings, &record);
         token(&mut findings, &global_file("zone.token"), Reader::ControlPlane);
         token(&mut findings, &format!("{CREDENTIALS}/{INGRESS}.token"), Reader::Proxies);
-        firewall(&mut findings, &[5678, record.ports(Plane::Zone).api, INGRESS_PORT, EGRESS_PORT], record.node_in(Plane::Zone));
+        firewall(
+            &mut findings,
+            &[5678, record.ports(Plane::Zone).api, INGRESS_PORT, EGRESS_PORT],
+            record.node_in(Plane::Zone),
+        );
     }
     if record.is_global {
         service(&mut findings, Plane::Global.unit(), DIAGNOSTICS);

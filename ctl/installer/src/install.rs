@@ -18,9 +18,7 @@ use crate::setup::{Install, check_machine, own_address, show};
 use crate::stop::{InstallError, MachineState, Result};
 use crate::system::{self, wait_for};
 use crate::token::{Kind, Token, VARIABLE};
-use crate::units::{
-    CONTROL_PLANE, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT, TIMER, ready, recent_log_lines,
-};
+use crate::units::{CONTROL_PLANE, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT, TIMER, ready, recent_log_lines};
 use crate::workload::{Add, Credentials, add, choose, join, plan};
 use crate::{Check, global, node, production};
 
@@ -47,19 +45,29 @@ pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
         system::check_rights()?;
     }
     let record = Record::read()?;
-    let Some(name) = arguments.workload.clone() else { return set_up(arguments, problems, record) };
+    let Some(name) = arguments.workload.clone() else {
+        return set_up(arguments, problems, record);
+    };
     choose(&record, &name, MESH, &arguments.service, arguments.force)?;
     set_up(arguments, problems, record)?;
     if arguments.dry_run {
         println!("# Then the workload {name} would join the mesh {MESH}.");
         return Ok(());
     }
-    add(&Add { name, service: arguments.service.clone(), mesh: MESH.to_owned(), force: arguments.force }).map_err(unfinished)
+    add(&Add {
+        name,
+        service: arguments.service.clone(),
+        mesh: MESH.to_owned(),
+        force: arguments.force,
+    })
+    .map_err(unfinished)
 }
 
 /// Marks the error of a later step, which leaves the earlier steps in place.
 fn unfinished(why: InstallError) -> InstallError {
-    InstallError::late(format!("{why}\nThe control plane stays installed: the same command continues from here"))
+    InstallError::late(format!(
+        "{why}\nThe control plane stays installed: the same command continues from here"
+    ))
 }
 
 /// Installs the global control plane, and the zone on its machine if there is one.
@@ -71,7 +79,10 @@ fn global_and_zone(arguments: &Install, problems: Check, mut record: Record) -> 
         };
     };
     if record.is_zone() && record.zone != name {
-        return Err(InstallError::refused(format!("this machine is the zone {} already: leave out --zone", record.zone)));
+        return Err(InstallError::refused(format!(
+            "this machine is the zone {} already: leave out --zone",
+            record.zone
+        )));
     }
     if record.plane() != Some(Plane::Zone) && (record.is_production || record.node > 1) {
         return Err(InstallError::refused(
@@ -139,7 +150,9 @@ fn set_up(arguments: &Install, problems: Check, mut record: Record) -> Result<()
         ));
     }
     if arguments.workload.is_some() && matches!(token.kind, Kind::Workload | Kind::GlobalNode) {
-        return Err(InstallError::usage("--workload is for the machines of a zone's control plane, and this token is not for one"));
+        return Err(InstallError::usage(
+            "--workload is for the machines of a zone's control plane, and this token is not for one",
+        ));
     }
     if arguments.production && token.kind == Kind::Workload {
         return Err(InstallError::usage(
@@ -264,7 +277,9 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
             When something is wrong:     sudo ursactl vm doctor"
         );
         if record.is_global {
-            println!("A token for another zone:    sudo ursactl zone enroll west\nLet a caller in:             sudo ursactl allow CALLER web");
+            println!(
+                "A token for another zone:    sudo ursactl zone enroll west\nLet a caller in:             sudo ursactl allow CALLER web"
+            );
         }
         tell_problems(&record, problems);
     }

@@ -35,9 +35,15 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    pub(crate) const USUAL: Self = Self { api: 5682, diagnostics: DIAGNOSTICS };
+    pub(crate) const USUAL: Self = Self {
+        api: 5682,
+        diagnostics: DIAGNOSTICS,
+    };
     /// The ports of a zone on the machine of the global control plane.
-    pub(crate) const BESIDE_GLOBAL: Self = Self { api: 5692, diagnostics: 5690 };
+    pub(crate) const BESIDE_GLOBAL: Self = Self {
+        api: 5692,
+        diagnostics: 5690,
+    };
 }
 
 impl Plane {
@@ -175,7 +181,9 @@ impl LocalClient {
 
     /// Issues an enrolment token for a zone, which reaches this global control plane at the URL `address`.
     pub(crate) fn invite_zone(&mut self, zone: &str, address: &str) -> Result<EnrolmentToken> {
-        let answer = self.0.call(Method::POST, "/enrolments", Some(&json!({"name": zone, "addresses": [address]})));
+        let answer = self
+            .0
+            .call(Method::POST, "/enrolments", Some(&json!({"name": zone, "addresses": [address]})));
         answer.and_then(|answer| typed(&answer.body)).map_err(|why| asked(&why))
     }
 

@@ -136,7 +136,9 @@ impl Record {
 
     /// The control planes on this machine, the global one first.
     pub(crate) fn planes(&self) -> impl DoubleEndedIterator<Item = Plane> + use<> {
-        [self.is_global.then_some(Plane::Global), self.is_zone().then_some(Plane::Zone)].into_iter().flatten()
+        [self.is_global.then_some(Plane::Global), self.is_zone().then_some(Plane::Zone)]
+            .into_iter()
+            .flatten()
     }
 
     /// The control plane that `node`, `members` and `backups` belong to, or `None` if the machine runs only sidecars.
@@ -150,7 +152,11 @@ impl Record {
     }
 
     pub(crate) fn ports(&self, plane: Plane) -> Ports {
-        if self.is_global && plane == Plane::Zone { Ports::BESIDE_GLOBAL } else { Ports::USUAL }
+        if self.is_global && plane == Plane::Zone {
+            Ports::BESIDE_GLOBAL
+        } else {
+            Ports::USUAL
+        }
     }
 
     /// Returns an administrator's client for a control plane of this machine.

@@ -68,7 +68,10 @@ pub(crate) fn renew(arguments: &Renew) -> Result<()> {
 
 fn credentials(record: &Record) -> Vec<Credential> {
     let (by_zone, its_ca) = match record.is_zone() {
-        true => (vec![format!("https://localhost:{}", record.ports(Plane::Zone).api)], Plane::Zone.ca()),
+        true => (
+            vec![format!("https://localhost:{}", record.ports(Plane::Zone).api)],
+            Plane::Zone.ca(),
+        ),
         false => (record.entrance.clone(), ca_file()),
     };
     let of_proxy = |path: String| Credential {

@@ -156,7 +156,9 @@ pub(crate) fn is_root() -> bool {
 /// Checks for root and systemd, which every command that changes the machine needs.
 pub(crate) fn check_rights() -> Result<()> {
     if !cfg!(target_os = "linux") {
-        return Err(InstallError::refused("`ursactl vm` changes the machine that it runs on: run it on a Linux machine"));
+        return Err(InstallError::refused(
+            "`ursactl vm` changes the machine that it runs on: run it on a Linux machine",
+        ));
     }
     if !is_root() {
         return Err(InstallError::refused("this command needs root: run it with sudo"));

@@ -55,11 +55,23 @@ impl Allow {
     }
 
     fn decide(&self, deny: Option<&Deny>) -> Result<()> {
-        let Self { caller, service, not_running, .. } = self;
+        let Self {
+            caller,
+            service,
+            not_running,
+            ..
+        } = self;
         let (mut client, mesh) = self.place.open()?;
         let of_mesh = format!("/meshes/{}", part(&mesh));
-        let path = format!("{of_mesh}/_permission/{}/{}?deny={}&notRunning={not_running}", part(caller), part(service), deny.is_some());
-        let answer = client.find(&path).map_err(|error| Error::new(error.exit(), error.to_string().trim_start_matches("bad request: ")));
+        let path = format!(
+            "{of_mesh}/_permission/{}/{}?deny={}&notRunning={not_running}",
+            part(caller),
+            part(service),
+            deny.is_some()
+        );
+        let answer = client
+            .find(&path)
+            .map_err(|error| Error::new(error.exit(), error.to_string().trim_start_matches("bad request: ")));
         let Some(answer) = answer? else {
             return Err(match client.find(&of_mesh)? {
                 Some(_) => Error::failed("this control plane is of an earlier version: upgrade it, or apply a MeshTrafficPermission"),
@@ -70,7 +82,9 @@ impl Allow {
         found.warnings.iter().for_each(|warning| warn(warning));
         if !found.same_identity.is_empty() {
             let others = listed(&found.same_identity);
-            let shared = format!("this applies to all workloads with the identity of {caller}, so also to {others}. Give a Pod its own ServiceAccount");
+            let shared = format!(
+                "this applies to all workloads with the identity of {caller}, so also to {others}. Give a Pod its own ServiceAccount"
+            );
             if deny.is_some_and(|deny| !deny.force) && !self.dry_run {
                 return Err(Error::failed(format!("{shared}, or pass --force. Nothing was changed")));
             }
@@ -78,19 +92,34 @@ impl Allow {
         }
         if !found.denied_by.is_empty() {
             let policies = listed(&found.denied_by);
-            warn(&format!("a denial wins over this permission. To lift it, edit or delete the MeshTrafficPermission {policies}"));
+            warn(&format!(
+                "a denial wins over this permission. To lift it, edit or delete the MeshTrafficPermission {policies}"
+            ));
         }
         if self.dry_run {
-            return found.items.iter().try_for_each(|policy| print_data(&format!("---\n{}", yaml(policy)?)));
+            return found
+                .items
+                .iter()
+                .try_for_each(|policy| print_data(&format!("---\n{}", yaml(policy)?)));
         }
         let written = client.call(Method::POST, "/changesets", Some(&json!(found.items)))?;
         warnings(&written.body);
-        let (verb, until) = if deny.is_some() { ("denies", Until::All) } else { ("allows", Until::Proxies) };
+        let (verb, until) = if deny.is_some() {
+            ("denies", Until::All)
+        } else {
+            ("allows", Until::Proxies)
+        };
         for policy in &found.items {
-            let done = format!("MeshTrafficPermission {} {verb} the calls of {caller} to {service}", meta(policy).name);
+            let done = format!(
+                "MeshTrafficPermission {} {verb} the calls of {caller} to {service}",
+                meta(policy).name
+            );
             print_step(&(line(&done) + "\n"))?;
         }
-        let wait = Wait { wait: self.wait.wait.or(Some(until)), ..self.wait };
+        let wait = Wait {
+            wait: self.wait.wait.or(Some(until)),
+            ..self.wait
+        };
         let is_new = !typed::<ursa_api::writes::ChangesetResult>(&written.body)?.changes.is_empty();
         wait.after_writes(&mut client, usize::from(is_new), &written)
     }

@@ -91,10 +91,17 @@ impl Run {
     fn exit_code(&self) -> Result<i32> {
         let Self { name, .. } = self;
         if name.len() > 50 || !ursa_model::name::is_dns1035_label(name) {
-            return Err(Error::usage(format!("{name:?} cannot be the name of a workload: take up to 50 of a to z, 0 to 9 and -, such as web-1")));
+            return Err(Error::usage(format!(
+                "{name:?} cannot be the name of a workload: take up to 50 of a to z, 0 to 9 and -, such as web-1"
+            )));
         }
-        let folder = self.demo.as_ref().ok_or_else(|| Error::usage(format!("this command needs the demo: {NO_DEMO}")))?;
-        let demo = std::fs::read(folder.join("run.json")).ok().and_then(|bytes| serde_json::from_slice::<Demo>(&bytes).ok());
+        let folder = self
+            .demo
+            .as_ref()
+            .ok_or_else(|| Error::usage(format!("this command needs the demo: {NO_DEMO}")))?;
+        let demo = std::fs::read(folder.join("run.json"))
+            .ok()
+            .and_then(|bytes| serde_json::from_slice::<Demo>(&bytes).ok());
         let demo = demo.ok_or_else(|| Error::usage(format!("there is no demo in {}: {NO_DEMO}", folder.display())))?;
         let zone = demo.zones.get(&self.zone);
         let zone = zone.ok_or_else(|| Error::usage(format!("--zone: the demo has the zones {}", listed(demo.zones.keys()))))?;
@@ -107,11 +114,15 @@ impl Run {
         let mut client = access.open()?;
         let claims = json!({"mesh": "default", "workload": name, "validFor": "720h"});
         let token = client.call(Method::POST, "/tokens/dataplane", Some(&claims));
-        let token = token.map_err(|error| error.about("the demo gives no token; check that it still runs"))?.text;
+        let token = token
+            .map_err(|error| error.about("the demo gives no token; check that it still runs"))?
+            .text;
 
         let [a, b, c, _] = zone.ip.octets();
         let claim = |host: u8| Some((host, TcpListener::bind((Ipv4Addr::new(a, b, c, host), CLAIM_PORT)).ok()?));
-        let (host, _claim) = (100..200).find_map(claim).ok_or_else(|| Error::failed("100 programs run in this zone already: stop one"))?;
+        let (host, _claim) = (100..200)
+            .find_map(claim)
+            .ok_or_else(|| Error::failed("100 programs run in this zone already: stop one"))?;
         let ip = Ipv4Addr::new(a, b, c, host);
         let (networking, variables) = self.networking(&mut client, ip)?;
         let dataplane = json!({"type": "Dataplane", "mesh": "default", "name": format!("{name}-{host}"), "labels": {WORKLOAD: name}, "networking": networking});
@@ -120,15 +131,25 @@ impl Run {
         let file = std::fs::File::create(&log).map_err(failed)?;
         let mut sidecar = ending_with_us(&demo.dataplane);
         sidecar.args(["run", "--concurrency=1", "--drain-time=3s", "--drain-quiet=200ms"]);
-        sidecar.args([format!("--cp-address=https://{}:5678", zone.ip), format!("--dataplane={dataplane}"), format!("--readiness-address={ip}")]);
+        sidecar.args([
+            format!("--cp-address=https://{}:5678", zone.ip),
+            format!("--dataplane={dataplane}"),
+            format!("--readiness-address={ip}"),
+        ]);
         sidecar.arg("--ca-cert-file").arg(&zone.ca_file).arg("--envoy").arg(&demo.envoy);
         // The user's variables, such as CONFIG_PATH, are meant for the program. So is Ctrl-C.
-        sidecar.env_clear().env("KUMA_DATAPLANE_RUNTIME_TOKEN", token.trim()).process_group(0);
+        sidecar
+            .env_clear()
+            .env("KUMA_DATAPLANE_RUNTIME_TOKEN", token.trim())
+            .process_group(0);
         sidecar.stdin(Stdio::null()).stdout(file.try_clone().map_err(failed)?).stderr(file);
         runtime()?.block_on(async {
             let listen = |kind| signal(kind).map_err(failed);
-            let (mut interrupt, mut terminate, mut hangup) =
-                (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?, listen(SignalKind::hangup())?);
+            let (mut interrupt, mut terminate, mut hangup) = (
+                listen(SignalKind::interrupt())?,
+                listen(SignalKind::terminate())?,
+                listen(SignalKind::hangup())?,
+            );
             let (mut sidecar, mut program) = (sidecar.spawn().map_err(failed)?, None);
             let code = tokio::select! {
                 code = self.program(ip, &variables, &log, &mut program) => code,
@@ -149,12 +170,17 @@ impl Run {
     fn networking(&self, client: &mut Client, ip: Ipv4Addr) -> Result<(Value, BTreeMap<String, String>)> {
         let (mut inbound, mut outbound, mut variables) = (Vec::new(), Vec::new(), BTreeMap::new());
         if let Some(port) = self.port {
-            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| Error::usage(format!("cannot use port {port}: {error}. Take another one")))?;
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+                .map_err(|error| Error::usage(format!("cannot use port {port}: {error}. Take another one")))?;
             if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() {
-                warn(&format!("port {port} is in use at another address, so the program can listen only at 127.0.0.1"));
+                warn(&format!(
+                    "port {port} is in use at another address, so the program can listen only at 127.0.0.1"
+                ));
             }
             let protocol = &self.protocol;
-            inbound.push(json!({"port": SERVICE_PORT, "name": protocol, "protocol": protocol, "serviceAddress": "127.0.0.1", "servicePort": port}));
+            inbound.push(
+                json!({"port": SERVICE_PORT, "name": protocol, "protocol": protocol, "serviceAddress": "127.0.0.1", "servicePort": port}),
+            );
             variables.insert("PORT".to_owned(), port.to_string());
         }
         for (called, port) in self.calls.iter().zip(FIRST_OUTBOUND_PORT..=u16::MAX) {
@@ -165,7 +191,9 @@ impl Run {
             let prefix = name.to_ascii_uppercase().replace(['-', '.'], "_");
             variables.insert(format!("{prefix}_ADDRESS"), format!("{ip}:{port}"));
             if variables.insert(format!("{prefix}_URL"), format!("http://{ip}:{port}")).is_some() {
-                return Err(Error::usage(format!("--calls names {name} twice, and there is only one {prefix}_URL")));
+                return Err(Error::usage(format!(
+                    "--calls names {name} twice, and there is only one {prefix}_URL"
+                )));
             }
         }
         Ok((json!({"address": ip, "inbound": inbound, "outbound": outbound}), variables))
@@ -192,7 +220,10 @@ impl Run {
                     continue;
                 }
             };
-            return Err(Error::new(Exit::NotFound, format!("--calls: the demo has no service {called}. {advice}")));
+            return Err(Error::new(
+                Exit::NotFound,
+                format!("--calls: the demo has no service {called}. {advice}"),
+            ));
         }
     }
 
@@ -203,11 +234,20 @@ impl Run {
                 Deadline::after(POLL).passed().await;
             }
         };
-        within(START, ready).await.map_err(|_| Error::failed(format!("the sidecar is not ready: {} says why", log.display())))?;
+        within(START, ready)
+            .await
+            .map_err(|_| Error::failed(format!("the sidecar is not ready: {} says why", log.display())))?;
         let Self { name, zone, .. } = self;
-        note(&format!("{name} is in zone {zone}. Each call needs a permission: ursactl allow CALLER SERVICE"));
-        variables.iter().for_each(|(variable, value)| note(&format!("  {variable}={value}")));
-        let (program, arguments) = self.command.split_first().ok_or_else(|| Error::usage("name the program after --"))?;
+        note(&format!(
+            "{name} is in zone {zone}. Each call needs a permission: ursactl allow CALLER SERVICE"
+        ));
+        variables
+            .iter()
+            .for_each(|(variable, value)| note(&format!("  {variable}={value}")));
+        let (program, arguments) = self
+            .command
+            .split_first()
+            .ok_or_else(|| Error::usage("name the program after --"))?;
         let cannot = |error| Error::usage(format!("cannot run {}: {error}", program.display()));
         let started = Command::new(program).args(arguments).envs(variables).spawn().map_err(cannot)?;
         let status: ExitStatus = child.insert(started).wait().await.map_err(cannot)?;
@@ -237,7 +277,9 @@ async fn is_ready(sidecar: Ipv4Addr) -> std::io::Result<bool> {
 
 /// Asks a process to end if it still runs, and kills it after [`GRACE`].
 async fn stop(child: &mut Child) {
-    let Some(id) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) else { return };
+    let Some(id) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) else {
+        return;
+    };
     if kill_process(id, Signal::TERM).is_err() || within(GRACE, child.wait()).await.is_err() {
         let _ = child.kill().await;
     }

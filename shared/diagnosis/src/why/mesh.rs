@@ -1,6 +1,9 @@
 //! The control plane's view of a mesh, as the diagnosis steps need it.
 
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use ursa_model::{

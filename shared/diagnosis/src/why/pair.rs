@@ -34,7 +34,8 @@ type Proxy = Parsed<Dataplane>;
 
 /// Maximum length of a caller or a service, which is that of a SPIFFE ID.
 const MAX_TEXT: usize = 2048;
-const NO_IDENTITY: &str = "has no identity, so no permission can apply: `ursactl why CALLER SERVICE` says what is missing, such as a MeshIdentity";
+const NO_IDENTITY: &str =
+    "has no identity, so no permission can apply: `ursactl why CALLER SERVICE` says what is missing, such as a MeshIdentity";
 
 /// A caller and a service as the user names them, and the decision about their calls.
 #[derive(Clone, Debug, Default)]
@@ -115,7 +116,10 @@ fn zones(state: &MeshState<'_>, named: Option<&str>) -> Result<BTreeSet<String>,
     match named {
         None => Ok(all),
         Some(zone) if all.contains(zone) => Ok([zone.to_owned()].into()),
-        Some(zone) => Err(format!("there is no zone {zone:?} here. {}", guess(zone, &all, "`ursactl zones` lists them"))),
+        Some(zone) => Err(format!(
+            "there is no zone {zone:?} here. {}",
+            guess(zone, &all, "`ursactl zones` lists them")
+        )),
     }
 }
 
@@ -123,11 +127,19 @@ fn zones(state: &MeshState<'_>, named: Option<&str>) -> Result<BTreeSet<String>,
 fn future_proxy(state: &MeshState<'_>, name: &str) -> Result<Proxy, String> {
     let labels = match name.rsplit_once('.') {
         None => vec![(WORKLOAD, name), (ENV, UNIVERSAL)],
-        Some((account, namespace)) => vec![(WORKLOAD, account), (ENV, KUBERNETES), (K8S_SERVICE_ACCOUNT, account), (K8S_NAMESPACE, namespace)],
+        Some((account, namespace)) => vec![
+            (WORKLOAD, account),
+            (ENV, KUBERNETES),
+            (K8S_SERVICE_ACCOUNT, account),
+            (K8S_NAMESPACE, namespace),
+        ],
     };
     let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let key = ResourceKey::new(Kind::Dataplane, state.mesh, name).map_err(|_| format!("{name:?} cannot be the name of a workload"))?;
-    Ok(Parsed { resource: Arc::new(Resource::unstored(key, labels, Value::Null)), spec: Dataplane::default() })
+    Ok(Parsed {
+        resource: Arc::new(Resource::unstored(key, labels, Value::Null)),
+        spec: Dataplane::default(),
+    })
 }
 
 impl Pair {
@@ -150,13 +162,17 @@ impl Pair {
                     let denying = selection.denying(state, proxy, &ids).into_iter();
                     found.denied_by.extend(denying.filter(|policy| !named.contains_key(policy)));
                 } else if takes_plain_text(state, proxy) {
-                    found.warnings.insert(format!("{service} still accepts every caller without a sidecar, because its MeshTLS is Permissive"));
+                    found.warnings.insert(format!(
+                        "{service} still accepts every caller without a sidecar, because its MeshTLS is Permissive"
+                    ));
                 }
             }
             found.items.push(self.policy(state, name, selection, &ids));
         }
         if state.catalog.role == Role::Zone {
-            found.warnings.insert("this applies only within this zone; for several zones, log in to the global control plane".to_owned());
+            found
+                .warnings
+                .insert("this applies only within this zone; for several zones, log in to the global control plane".to_owned());
         }
         Ok(found)
     }
@@ -168,7 +184,13 @@ impl Pair {
         }
         let (zone, name) = split_zone(&self.caller);
         let zones = zones(state, zone)?;
-        let proxies = || state.proxies.iter().map(|proxy| &**proxy).filter(|proxy| zones.contains(state.zone(&proxy.resource)));
+        let proxies = || {
+            state
+                .proxies
+                .iter()
+                .map(|proxy| &**proxy)
+                .filter(|proxy| zones.contains(state.zone(&proxy.resource)))
+        };
         let workload = |proxy: &Proxy| evidence::caller(&proxy.resource).to_string();
         let account = |proxy: &Proxy| qualified(proxy.resource.workload(), &proxy.resource);
         let services = || state.picture.destinations.iter().filter_map(Destination::service);
@@ -176,7 +198,11 @@ impl Pair {
         let mut known: BTreeSet<String> = known.chain(services().map(|service| title(&service.resource))).collect();
         let name = complete(name, &known)?.unwrap_or_else(|| name.to_owned());
         let services: Vec<_> = services().filter(|service| title(&service.resource) == name).collect();
-        let serves = |proxy: &Proxy| services.iter().any(|one| is_behind(&one.resource, &one.spec.selector, &proxy.resource));
+        let serves = |proxy: &Proxy| {
+            services
+                .iter()
+                .any(|one| is_behind(&one.resource, &one.spec.selector, &proxy.resource))
+        };
         let meanings: [&dyn Fn(&Proxy) -> bool; 3] = [&|proxy| workload(proxy) == name, &serves, &|proxy| account(proxy) == name];
         let meaning = meanings.into_iter().find(|is_meant| proxies().any(is_meant));
         let (mut own, others): (Vec<&Proxy>, Vec<&Proxy>) = proxies().partition(|proxy| meaning.is_some_and(|is_meant| is_meant(proxy)));
@@ -189,7 +215,10 @@ impl Pair {
                     false => "Only the global control plane knows the callers of other zones.",
                 };
                 let advice = guess(&name, &known, advice);
-                return Err(format!("no caller {:?} runs in mesh {}. {advice} If it starts later, add --not-running", self.caller, state.mesh));
+                return Err(format!(
+                    "no caller {:?} runs in mesh {}. {advice} If it starts later, add --not-running",
+                    self.caller, state.mesh
+                ));
             }
             future = future_proxy(state, &name)?;
             own.push(&future);
@@ -207,7 +236,11 @@ impl Pair {
             }
             ids.extend(of_proxy);
         }
-        found.same_identity = others.into_iter().filter(|proxy| !present(proxy).is_disjoint(&ids)).map(workload).collect();
+        found.same_identity = others
+            .into_iter()
+            .filter(|proxy| !present(proxy).is_disjoint(&ids))
+            .map(workload)
+            .collect();
         Ok((zone.map_or(name.clone(), |zone| format!("{zone}/{name}")), ids))
     }
 
@@ -230,16 +263,29 @@ impl Pair {
             selections.insert(Selection { labels, section, sni });
         };
         for destination in destinations().filter(|one| title(one.resource()) == name) {
-            let outside = destination.ports().iter().filter(is_meant).filter(|_| destination.outside().is_some());
+            let outside = destination
+                .ports()
+                .iter()
+                .filter(is_meant)
+                .filter(|_| destination.outside().is_some());
             for sni in outside.filter_map(|port| sni(destination.resource(), &port.section())) {
                 add([(LISTENER_ZONE_EGRESS.to_owned(), "enabled".to_owned())].into(), None, Some(sni));
             }
             for service in destination.members().iter().filter(|one| is_in_zone(state.zone(&one.resource))) {
                 let Some(labels) = selector(service) else { continue };
-                let proxies = state.proxies.iter().filter(|proxy| is_behind(&service.resource, &service.spec.selector, &proxy.resource));
+                let proxies = state
+                    .proxies
+                    .iter()
+                    .filter(|proxy| is_behind(&service.resource, &service.spec.selector, &proxy.resource));
                 let inbounds = proxies.flat_map(|proxy| &proxy.spec.networking.inbound);
-                let (own, others): (Vec<_>, Vec<_>) =
-                    inbounds.partition(|inbound| service.spec.ports.iter().filter(is_meant).any(|port| serves_port(inbound, &port.target())));
+                let (own, others): (Vec<_>, Vec<_>) = inbounds.partition(|inbound| {
+                    service
+                        .spec
+                        .ports
+                        .iter()
+                        .filter(is_meant)
+                        .any(|port| serves_port(inbound, &port.target()))
+                });
                 if port.is_some() {
                     own.iter().for_each(|inbound| add(labels.clone(), Some(inbound.section()), None));
                     continue;
@@ -248,12 +294,17 @@ impl Pair {
                 let others: BTreeSet<String> = others.iter().map(|inbound| inbound.port.to_string()).collect();
                 if !others.is_empty() {
                     let others = listed(others);
-                    found.warnings.insert(format!("this also applies to other ports of the instances: {others}. For one port, write {name}:PORT"));
+                    found.warnings.insert(format!(
+                        "this also applies to other ports of the instances: {others}. For one port, write {name}:PORT"
+                    ));
                 }
             }
         }
         if selections.is_empty() {
-            return Err(format!("no proxy that this control plane knows serves {}: `ursactl get services` lists zones and ports", self.service));
+            return Err(format!(
+                "no proxy that this control plane knows serves {}: `ursactl get services` lists zones and ports",
+                self.service
+            ));
         }
         Ok((name, selections))
     }
@@ -266,7 +317,9 @@ impl Pair {
         let rules = stored.into_iter().flat_map(|stored| stored.rules);
         let entries = rules.flat_map(|rule| if self.denies { rule.default.deny } else { rule.default.allow });
         let entries = entries.filter(|entry| !entry.names_requests());
-        let kept = entries.filter_map(|entry| Some(entry.spiffe_id?.value)).filter(|old| ids.iter().all(|id| domain(id) != domain(old)));
+        let kept = entries
+            .filter_map(|entry| Some(entry.spiffe_id?.value))
+            .filter(|old| ids.iter().all(|id| domain(id) != domain(old)));
         let all: BTreeSet<String> = kept.chain(ids.iter().cloned()).collect();
         let exact = |value: &str| json!({"type": "Exact", "value": value});
         let entry = |id: &String| match &selection.sni {
@@ -296,7 +349,9 @@ fn selector(service: &Parsed<MeshService>) -> Option<Labels> {
         None => Some(selector.dataplane_labels.as_ref()?.match_labels.clone()).filter(|labels| !labels.is_empty())?,
     };
     // A Pod's ServiceAccount may have the name of a workload of machines.
-    let scope = namespace.map(|namespace| (K8S_NAMESPACE, namespace)).or(service.resource.label(ENV).map(|env| (ENV, env)));
+    let scope = namespace
+        .map(|namespace| (K8S_NAMESPACE, namespace))
+        .or(service.resource.label(ENV).map(|env| (ENV, env)));
     if let Some((key, value)) = scope {
         labels.entry(key.to_owned()).or_insert_with(|| value.to_owned());
     }
@@ -308,16 +363,27 @@ impl Selection {
     fn policy_name(&self, caller: &str, service: &str) -> String {
         let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
         let readable: String = format!("{caller}-to-{service}").chars().map(plain).take(45).collect();
-        hashed("", readable.trim_matches('-'), &[&json!([caller, service, self.labels, self.section]).to_string()])
+        hashed(
+            "",
+            readable.trim_matches('-'),
+            &[&json!([caller, service, self.labels, self.section]).to_string()],
+        )
     }
 
     /// Returns the names of the policies by which a proxy denies all calls of one of the `ids`.
     fn denying(&self, state: &MeshState<'_>, proxy: &Proxy, ids: &BTreeSet<String>) -> Vec<String> {
         let (matched, sni) = (state.matched(proxy), self.sni.as_deref().unwrap_or_default());
-        let sections = matched.inbound.keys().filter(|section| self.section.as_ref().is_none_or(|own| own == *section));
+        let sections = matched
+            .inbound
+            .keys()
+            .filter(|section| self.section.as_ref().is_none_or(|own| own == *section));
         let mut names = Vec::new();
         for (policy, conf) in sections.flat_map(|section| rules(&matched, section)) {
-            if conf.deny.iter().any(|entry| !entry.names_requests() && ids.iter().any(|id| is_about(entry, id, sni))) {
+            if conf
+                .deny
+                .iter()
+                .any(|entry| !entry.names_requests() && ids.iter().any(|id| is_about(entry, id, sni)))
+            {
                 names.push(policy.clone());
             }
         }

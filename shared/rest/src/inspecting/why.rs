@@ -43,7 +43,11 @@ async fn permission(call: Call) -> Answer<PairPermissions> {
         denies: call.query.flag("deny")?,
         not_running: call.query.flag("notRunning")?,
     };
-    let (catalog, mesh, here) = (call.catalog.clone(), call.mesh()?.to_owned(), call.api().site.zone_name().map(str::to_owned));
+    let (catalog, mesh, here) = (
+        call.catalog.clone(),
+        call.mesh()?.to_owned(),
+        call.api().site.zone_name().map(str::to_owned),
+    );
     let found = judge(move || pair.permissions(&why::MeshState::new(&catalog, &mesh, here.as_deref(), Timestamp::now())));
     ok(&found.await?.map_err(Error::bad_request)?)
 }

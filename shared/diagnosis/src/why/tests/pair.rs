@@ -11,7 +11,12 @@ use crate::why::{
 /// Stores the permissions of a command such as `allow frontend backend`.
 fn run(mesh: &mut Mesh, command: &str) -> Result<PairPermissions, String> {
     let words: Vec<&str> = command.split(' ').collect();
-    let pair = Pair { caller: words[1].into(), service: words[2].into(), denies: words[0] == "deny", not_running: words.len() > 3 };
+    let pair = Pair {
+        caller: words[1].into(),
+        service: words[2].into(),
+        denies: words[0] == "deny",
+        not_running: words.len() > 3,
+    };
     let found = pair.permissions(&MeshState::new(&mesh.catalog(), "default", None, NOW))?;
     for policy in &found.items {
         let spec = Kind::MeshTrafficPermission.written(&policy["spec"]).unwrap().spec;
@@ -23,18 +28,34 @@ fn run(mesh: &mut Mesh, command: &str) -> Result<PairPermissions, String> {
 /// Returns the SPIFFE IDs in the first policy of a command, without what they all share.
 fn ids(mesh: &mut Mesh, command: &str) -> Vec<String> {
     let text = run(mesh, command).unwrap().items[0].to_string().replace(".mesh.local", "");
-    text.split('"').filter_map(|word| word.strip_prefix("spiffe://default.")).map(str::to_owned).collect()
+    text.split('"')
+        .filter_map(|word| word.strip_prefix("spiffe://default."))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Adds a Service of zone west for one of the two ports of its Pod, which has the ServiceAccount `default`.
 fn deploy(mesh: &mut Mesh, name: &str, namespace: &str) {
-    let shared = [("k8s.kuma.io/namespace", namespace), ("kuma.io/env", "kubernetes"), ("kuma.io/display-name", name)];
-    let of_pod = [("app", name), ("kuma.io/workload", "default"), ("k8s.kuma.io/service-account", "default")];
+    let shared = [
+        ("k8s.kuma.io/namespace", namespace),
+        ("kuma.io/env", "kubernetes"),
+        ("kuma.io/display-name", name),
+    ];
+    let of_pod = [
+        ("app", name),
+        ("kuma.io/workload", "default"),
+        ("k8s.kuma.io/service-account", "default"),
+    ];
     let networking = json!({"address": "10.0.0.2", "inbound": [{"port": 8000, "name": "web"}, {"port": 9000}]});
     let stored = format!("{name}.{namespace}");
     mesh.proxy(&stored, labels("west", &[shared, of_pod].concat()), networking);
     let selector = json!({"dataplaneLabels": {"matchLabels": {"app": name, "k8s.kuma.io/namespace": namespace}}});
-    mesh.store(Kind::MeshService, &stored, labels("west", &shared), json!({"selector": selector, "ports": [{"port": 80, "targetPort": 8000}]}));
+    mesh.store(
+        Kind::MeshService,
+        &stored,
+        labels("west", &shared),
+        json!({"selector": selector, "ports": [{"port": 80, "targetPort": 8000}]}),
+    );
 }
 
 #[test]
@@ -61,7 +82,11 @@ fn a_caller_is_allowed_where_it_runs_and_denied_everywhere() {
     assert_eq!(ids(&mut mesh, "deny frontend backend"), both);
     assert_eq!(ids(&mut mesh, "allow frontend backend"), both[..1]);
     assert_eq!(ids(&mut mesh, "allow frontend backend --not-running"), both);
-    assert_eq!(ids(&mut mesh, "allow frontend backend"), both, "a zone without a proxy keeps its permission");
+    assert_eq!(
+        ids(&mut mesh, "allow frontend backend"),
+        both,
+        "a zone without a proxy keeps its permission"
+    );
     assert_eq!(ids(&mut mesh, "allow west/job.shop backend --not-running"), ["west/ns/shop/sa/job"]);
 }
 
@@ -73,7 +98,10 @@ fn a_shared_account_and_other_ports_are_named() {
     deploy(&mut mesh, "orders", "shop");
     assert_eq!(ids(&mut mesh, "allow store.shop orders.shop"), ["west/ns/shop/sa/default"]);
     let whole = run(&mut mesh, "allow store orders").unwrap();
-    assert!(whole.same_identity.len() == 1 && whole.warnings.first().unwrap().contains("9000"), "{whole:?}");
+    assert!(
+        whole.same_identity.len() == 1 && whole.warnings.first().unwrap().contains("9000"),
+        "{whole:?}"
+    );
     let one = run(&mut mesh, "allow store orders:80").unwrap();
     let target = json!({"kind": "Dataplane", "labels": {"app": "orders", "k8s.kuma.io/namespace": "shop"}, "sectionName": "web"});
     assert_eq!((&one.items[0]["spec"]["targetRef"], one.warnings.len()), (&target, 0));
@@ -85,8 +113,16 @@ fn an_external_service_opens_only_itself_at_the_egress() {
     let spec = json!({"match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"}, "endpoints": [{"address": "192.0.2.7", "port": 80}]});
     mesh.store(Kind::MeshExternalService, "bank", Labels::new(), spec);
     let policy = run(&mut mesh, "allow frontend bank").unwrap().items.remove(0);
-    assert_eq!(policy["spec"]["targetRef"]["labels"], json!({"kuma.io/listener-zoneegress": "enabled"}));
-    assert!(policy["spec"]["rules"][0]["default"]["allow"][0]["sni"].to_string().contains("bank"), "{policy}");
+    assert_eq!(
+        policy["spec"]["targetRef"]["labels"],
+        json!({"kuma.io/listener-zoneegress": "enabled"})
+    );
+    assert!(
+        policy["spec"]["rules"][0]["default"]["allow"][0]["sni"]
+            .to_string()
+            .contains("bank"),
+        "{policy}"
+    );
 }
 
 #[test]
