@@ -152,6 +152,7 @@ nightly-clusters:
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST="nightly::webhooks nightly::reports"
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=nightly::upgrades
 	@KUBERNETES=1.30 DUAL_STACK=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=services::
+	@$(MAKE) --no-print-directory test-platforms
 	@$(MAKE) --no-print-directory test-gateway-api
 	@$(MAKE) --no-print-directory test-gateway-api MESH=1
 	@$(MAKE) --no-print-directory demo-kubernetes CHECK=1
@@ -290,6 +291,12 @@ test-kubernetes: envoy ## test: test both charts in clusters that it starts and 
 	@$(if $(PROGRAMS),:,$(cluster_tests))
 	$(unless_given)$(call static_plugin)
 	@$(if $(CHECKS),CHECKS="$(CHECKS)") $(BED)/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-kubernetes
+
+.PHONY: test-platforms
+test-platforms: ## test: follow the install page, and call each shape of Service, in clusters that imitate other platforms
+	$(unless_given)$(CARGO) build --locked --bin ursactl
+	@AWKWARD=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=production
+	@AWKWARD=1 $(MAKE) --no-print-directory test-kubernetes CHECKS="docs zone" TEST="services:: nightly::values"
 
 test-gateway-api: envoy ## test: run the conformance suite of the Gateway API in a test cluster | TEST=name runs one test; SIDECARS=1 puts the backends in the mesh; MESH=1 runs the mesh profiles
 	@$(BED)/build.sh

@@ -5,7 +5,7 @@
 #   check-docs.sh [OUT]
 #
 # In:    kubectl and helm; KUBECONFIG names a cluster without a mesh. The images are IMAGE (localhost/ursa:VERSION), SIDECAR (localhost/ursa-proxy:VERSION) and
-#        SHELL_IMAGE (busybox:1). VALUES="--set a=b" are for the global.
+#        SHELL_IMAGE (busybox:1). VALUES="--set a=b" are for the global, and ZONE_VALUES for the zone.
 # Out:   OUT/docs.out, what the commands print; one line for each check, and a count. Exit 0 if nothing failed.
 # Note:  it removes the namespaces ursa-system and shop (and the Service ursa-check of default), and the kinds of the mesh, first and last; KEEP=1 leaves them.
 set -euo pipefail
@@ -38,7 +38,7 @@ clean
 helm() {
   case " $* " in
     *" install "*ursa-global*) command helm "$@" --set "image.repository=${IMAGE%:*},image.tag=${IMAGE##*:}" $VALUES ;;
-    *" install "*) command helm "$@" --set "image.repository=${IMAGE%:*},image.tag=${IMAGE##*:},dataPlane.image.repository=${SIDECAR%:*},dataPlane.image.tag=${SIDECAR##*:}" ;;
+    *" install "*) command helm "$@" --set "image.repository=${IMAGE%:*},image.tag=${IMAGE##*:},dataPlane.image.repository=${SIDECAR%:*},dataPlane.image.tag=${SIDECAR##*:}" ${ZONE_VALUES:-} ;;
     *) command helm "$@" ;;
   esac
 }
@@ -87,7 +87,7 @@ check "  and has copied the certificate" test "$(k get secrets -l ursa.io/gatewa
 all_answered() {
   local address
   address=$(kubectl -n shop get gateway edge -o 'jsonpath={.status.addresses[0].value}')
-  [ "$(curl -s --parallel --parallel-immediate --cacert "$out/shop.crt" --connect-to "::$address:" 'https://shop.example.com/?[1-20]' | grep -c hello)" = 20 ]
+  [ "$(curl -s --parallel --parallel-immediate --cacert "$out/shop.crt" --connect-to "::$(url_host "$address"):" 'https://shop.example.com/?[1-20]' | grep -c hello)" = 20 ]
 }
 kubectl label namespace shop pod-security.kubernetes.io/enforce- >/dev/null
 kubectl -n shop scale deployment web --replicas 0 >/dev/null
@@ -96,7 +96,7 @@ PATIENCE=0 check "the gateway holds requests until a Pod has started" all_answer
 
 address=$(kubectl -n shop get gateway edge -o 'jsonpath={.status.addresses[0].value}')
 # status_at PATH: prints the HTTP status with which the gateway answers.
-status_at() { curl -sS --max-time 10 -o /dev/null -w '%{http_code}\n' --cacert "$out/shop.crt" --connect-to "::$address:" "https://shop.example.com$1"; }
+status_at() { curl -sS --max-time 10 -o /dev/null -w '%{http_code}\n' --cacert "$out/shop.crt" --connect-to "::$(url_host "$address"):" "https://shop.example.com$1"; }
 # The Service in `default` has no endpoints: its requests get 503 with the grant, and 500 without. `web` answers 404 to both paths.
 kubectl apply -f - >/dev/null <<YAML
 apiVersion: v1

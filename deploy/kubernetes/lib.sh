@@ -106,11 +106,14 @@ spec:
 YAML
 }
 
+# url_host ADDRESS: prints it, in brackets if it is IPv6.
+url_host() { if [[ $1 == *:* ]]; then echo "[$1]"; else echo "$1"; fi; }
+
 # zone_in_effect: asks the zone control plane in NAMESPACE what its proxies run.
 zone_in_effect() {
   local address
   address=$(k get service ursa-zone-cp -o 'jsonpath={.spec.clusterIP}') &&
-    curl -sS --fail-with-body --max-time 20 -k -H "authorization: Bearer $(secret admin-user-token value)" "https://$address:5682/_in-effect"
+    curl -sS --fail-with-body --max-time 20 -k -H "authorization: Bearer $(secret admin-user-token value)" "https://$(url_host "$address"):5682/_in-effect"
 }
 
 # check_at_rest COMMAND...: the last check of a mesh. The command prints the answer to `GET /_in-effect`.

@@ -5,8 +5,9 @@
 #   test.sh PROGRAMS ENVOY [OUT]        `make test-kubernetes` calls it
 #
 # In:    PROGRAMS, the folder with the programs of Ursa, chaos and cluster-tests among them; what build.sh made. CHECKS="zone zones" leaves out the others.
-#        The checks cert-manager, nodes, global-objects, canary, multi-cluster-services and upgrade run only if CHECKS names them.
-#        The check zone is chaos-tests/cluster/run.sh, and TEST chooses among its tests. CLUSTER=N runs zone, cni, cert-manager and nodes in cluster N.
+#        The checks cert-manager, nodes, production, global-objects, canary, multi-cluster-services and upgrade run only if CHECKS names them.
+#        The check zone is chaos-tests/cluster/run.sh, and TEST chooses among its tests. CLUSTER=N runs zone, cni, cert-manager and nodes in cluster N,
+#        global and docs in the next one, and production in both.
 # Out:   a line for each check; last line `N passed, N failed`. Exit 0 if nothing failed.
 # Note:  it starts the clusters that the checks need. Those that ran before go on, the others are taken down again. KEEP=1 leaves them, and what was
 #        installed. A later run of the check zone installs anew only if the programs or the charts have changed.
@@ -17,14 +18,20 @@ as_root "$@"
 programs=$1 envoy=$2 out=${3:-target/test-kubernetes}
 charts=$HERE/../../kubernetes
 : "${CHECKS:=global docs cni zone zones}" "${CLUSTER:=1}"
+next=$((CLUSTER % 9 + 1))
+# The check zone takes longer than global and docs together, so cni follows those two if they run.
+cni_cluster=$CLUSTER
+[[ " $CHECKS " != *" docs "* ]] || cni_cluster=$next
 mkdir -p "$out"
 
 clusters=() started=() imports=()
 for check in $CHECKS; do
   case $check in
-    zone | cni | cert-manager) clusters+=("$CLUSTER") ;;
+    cni) clusters+=("$cni_cluster") ;;
+    zone | cert-manager) clusters+=("$CLUSTER") ;;
     nodes) clusters+=("$CLUSTER") && export NODES=2 ;;
-    global | docs) clusters+=(2) ;;
+    global | docs) clusters+=("$next") ;;
+    production) clusters+=("$CLUSTER" "$next") ;;
     zones | global-objects | canary | multi-cluster-services | upgrade) clusters+=(1 2) ;;
     *) die "CHECKS names '$check', which is no check" ;;
   esac
@@ -76,17 +83,26 @@ export VALUES="--set storage.initOwner=true" ZONE_VALUES=${ZONE_VALUES:-}
 if awkward volumes restricted; then VALUES=; fi
 if awkward restricted; then ZONE_VALUES="--set cni.enabled=true $ZONE_VALUES"; fi
 if awkward firewall; then ZONE_VALUES="--set controlPlane.webhooks.port=10250 $ZONE_VALUES"; fi
-global() { "$HERE/in.sh" 2 "$charts/check.sh" "$programs/chaos" "$out/global"; }
-docs() { "$HERE/in.sh" 2 "$charts/check-docs.sh" "$out/docs"; }
+global() { "$HERE/in.sh" "$next" "$charts/check.sh" "$programs/chaos" "$out/global"; }
+docs() { "$HERE/in.sh" "$next" "$charts/check-docs.sh" "$out/docs"; }
 zone() {
   local api
   api=$("$HERE/in.sh" "$CLUSTER" pgrep -x kube-apiserver) || return
   BUILD_ID="$build $({ find "$HERE/../../charts" -type f | sort | xargs cat; echo "${ZONE_VALUES:-}"; } | cksum)" STOP_API="kill -STOP $api" START_API="kill -CONT $api" \
     "$HERE/in.sh" "$CLUSTER" "$HERE/../../../chaos-tests/cluster/run.sh" "$programs/cluster-tests"
 }
-cni() { KILL_AGENT="pkill -KILL -f ^dataplane.cni-agent" KILL_PODS="pkill -KILL -x pause|dataplane|zone-cp" "$HERE/in.sh" "$CLUSTER" "$charts/check-cni.sh" "$out/cni"; }
+cni() { KILL_AGENT="pkill -KILL -f ^dataplane.cni-agent" KILL_PODS="pkill -KILL -x pause|dataplane|zone-cp" "$HERE/in.sh" "$cni_cluster" "$charts/check-cni.sh" "$out/cni"; }
 nodes() { "$HERE/two-nodes.sh" "$CLUSTER" "$programs" "$out"; }
 cert-manager() { "$HERE/in.sh" "$CLUSTER" "$charts/check-cert-manager.sh" "$out/cert-manager"; }
+# It needs empty clusters, and leaves its installation. The contexts get the names that the manual uses.
+production() {
+  local work
+  work=$(realpath -m "$out/production") && rm -rf "$work" && mkdir -m 700 "$work" || return
+  sed "/^current-context\|^contexts/s/ c$CLUSTER/ one/" "$TOP/state/c$CLUSTER/conf/admin.kubeconfig" >"$work/one"
+  sed "/^current-context\|^contexts/s/ c$next/ east/" "$TOP/state/c$next/conf/admin.kubeconfig" >"$work/east"
+  WORK=$work REPOSITORY=$HERE/../../.. PATH=$(realpath "$programs"):$PATH "$HERE/in.sh" lan env "KUBECONFIG=$work/one:$work/east" \
+    cluster-tests --ignored nightly::production:: | sed -E '/^$/d; s/^test result: .* ([0-9]+ passed); ([0-9]+ failed);.*/\1, \2/'
+}
 # in_both SCRIPT OUT: a check of two clusters. It need not clean up in clusters that end with it; the next check does so first.
 in_both() { KEEP=${KEEP:-$([ ${#started[@]} != ${#clusters[@]} ] || echo 1)} KUBECONFIGS="$TOP/state/c1/conf/admin.kubeconfig $TOP/state/c2/conf/admin.kubeconfig" "$HERE/in.sh" lan "$@"; }
 zones() { in_both "$charts/check-zones.sh" "$out/zones"; }
@@ -113,9 +129,10 @@ chosen() {
   local check
   for check; do [[ " $CHECKS " != *" $check "* ]] || run "$check" </dev/null; done
 }
-chosen global docs &
-chosen zone cni cert-manager nodes &
+cni_in() { [ "$1" != "$cni_cluster" ] || echo cni; }
+chosen global docs $(cni_in "$next") &
+chosen zone $(cni_in "$CLUSTER") cert-manager nodes &
 wait
-chosen zones global-objects canary multi-cluster-services upgrade &
+chosen production zones global-objects canary multi-cluster-services upgrade &
 wait
 tail -qn 1 "$out"/*.log | awk '{ passed += $1; failed += $3 } END { printf "\n%d passed, %d failed\n", passed, failed; exit passed == 0 || failed > 0 }'

@@ -3,3 +3,5 @@ mod reports;
 mod two_nodes;
 mod upgrades;
 mod webhooks;
+mod production;
+mod values;

@@ -48,6 +48,12 @@ fn the_charts_have_the_version() {
 }
 
 #[test]
+fn the_charts_have_the_same_templates_for_pods_and_services() {
+    let [global, zone] = ["global", "zone"].map(|chart| read(&format!("deploy/charts/ursa-{chart}/templates/_shared.tpl")));
+    assert!(global == zone, "copy your change of _shared.tpl to the other chart");
+}
+
+#[test]
 fn the_changelog_begins_with_the_version() {
     let changelog = read("CHANGELOG.md");
     assert_eq!(changelog.lines().find_map(|line| line.strip_prefix("## ")), Some(VERSION));
