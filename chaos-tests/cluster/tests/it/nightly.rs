@@ -1,7 +1,7 @@
 //! Tests that take minutes, or need a special cluster. `make nightly` runs them.
+mod production;
 mod reports;
 mod two_nodes;
 mod upgrades;
-mod webhooks;
-mod production;
 mod values;
+mod webhooks;

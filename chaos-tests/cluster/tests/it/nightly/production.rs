@@ -38,7 +38,10 @@ fn blocks(heading: &str) -> Vec<String> {
 
 async fn upgrade(context: &str, release_and_chart: &str, value: &str) {
     let flags = "-n ursa-system --reset-then-reuse-values --wait --wait-for-jobs";
-    run(&format!("helm --kube-context {context} upgrade {release_and_chart} {flags} --set {value}")).await;
+    run(&format!(
+        "helm --kube-context {context} upgrade {release_and_chart} {flags} --set {value}"
+    ))
+    .await;
 }
 
 #[tokio::test]
@@ -54,7 +57,8 @@ async fn the_page_installs_for_production_and_each_failure_names_its_value() {
     shell("! ursactl check 2>&1").prints("controlPlane.webhooks.port").await;
     upgrade("east", "east deploy/charts/ursa-zone", "controlPlane.webhooks.port=10250").await;
 
-    run("kubectl config use-context east; kubectl create namespace shop; kubectl label namespace shop kuma.io/sidecar-injection=enabled").await;
+    run("kubectl config use-context east; kubectl create namespace shop; kubectl label namespace shop kuma.io/sidecar-injection=enabled")
+        .await;
     let pod = "kubectl -n shop run trial --image \"$SHELL_IMAGE\" --dry-run=server 2>&1";
     shell(&format!("! {pod}")).prints("cni.enabled").await;
     upgrade("east", "east deploy/charts/ursa-zone", "cni.enabled=true").await;
@@ -68,7 +72,12 @@ async fn the_page_installs_for_production_and_each_failure_names_its_value() {
     shell("ursactl check --production").prints("A backup was made").await;
 
     // The label changes the Pod of the first backup's Job. The name resolves nowhere: curl connects to the load balancer.
-    upgrade("one", "ursa deploy/charts/ursa-global", "kds.address=global.example.com:5685,podLabels.team=mesh").await;
+    upgrade(
+        "one",
+        "ursa deploy/charts/ursa-global",
+        "kds.address=global.example.com:5685,podLabels.team=mesh",
+    )
+    .await;
     let connect = r#"get() { kubectl --context one -n ursa-system get "$@"; }
         get secret ursa-join-east -o 'go-template={{index .data "ca.crt" | base64decode}}' >ca.crt
         balancer=$(get service ursa-global-kds -o 'jsonpath={.status.loadBalancer.ingress[0].ip}')

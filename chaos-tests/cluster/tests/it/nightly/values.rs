@@ -43,7 +43,9 @@ async fn all_pods_but_the_agents_take_the_values_at_the_top() {
     for object in [objects("global", &values).await, objects("zone", &values).await].concat() {
         assert_eq!(object["metadata"]["labels"]["owner"], "platform", "{object}");
         let paths = ["/spec/template", "/spec/jobTemplate/spec/template"];
-        let Some(pod) = paths.iter().find_map(|path| object.pointer(path)) else { continue };
+        let Some(pod) = paths.iter().find_map(|path| object.pointer(path)) else {
+            continue;
+        };
         let (kind, labels, spec) = (object["kind"].as_str().unwrap(), &pod["metadata"]["labels"], &pod["spec"]);
         assert!(labels["team"] == "mesh" && labels["owner"] == "platform", "{pod}");
         let counted = &spec["topologySpreadConstraints"][0]["labelSelector"]["matchLabels"];
@@ -53,7 +55,10 @@ async fn all_pods_but_the_agents_take_the_values_at_the_top() {
             counted["app.kubernetes.io/name"] == labels["app.kubernetes.io/name"],
         ];
         assert_eq!(placed, [kind != "DaemonSet"; 3], "{pod}");
-        let serves = [pod["metadata"]["annotations"]["note"] == "x", spec["affinity"]["podAntiAffinity"].is_object()];
+        let serves = [
+            pod["metadata"]["annotations"]["note"] == "x",
+            spec["affinity"]["podAntiAffinity"].is_object(),
+        ];
         assert_eq!(serves, [matches!(kind, "Deployment" | "StatefulSet"); 2], "{pod}");
         assert_eq!(pod.to_string().contains("--keep="), kind == "CronJob", "{pod}");
         kinds.push(kind.to_owned());
@@ -72,16 +77,29 @@ async fn overlays_change_one_kind_of_pod_or_service() {
     let zone = objects("zone", &json!({"nodeSelector": {"pool": "system"}, "ingress": ingress})).await;
     let global = objects("global", &json!({"kds": {"service": service}})).await;
 
-    let [plane, ingress] = ["values-zone-cp", "values-zone-ingress"].map(|name| &find(&zone, "Deployment", name)["spec"]["template"]["spec"]);
-    assert!(plane["nodeSelector"]["pool"] == "system" && plane["containers"][1].is_null(), "{plane}");
-    assert!(ingress["nodeSelector"]["pool"] == "edge" && ingress["containers"][1]["name"] == "more", "{ingress}");
+    let [plane, ingress] =
+        ["values-zone-cp", "values-zone-ingress"].map(|name| &find(&zone, "Deployment", name)["spec"]["template"]["spec"]);
+    assert!(
+        plane["nodeSelector"]["pool"] == "system" && plane["containers"][1].is_null(),
+        "{plane}"
+    );
+    assert!(
+        ingress["nodeSelector"]["pool"] == "edge" && ingress["containers"][1]["name"] == "more",
+        "{ingress}"
+    );
     let variables = ingress["containers"][0]["env"].to_string();
     assert!(variables.contains("POD_IP") && variables.contains("ADDED"), "{variables}");
 
-    for object in [find(&zone, "Service", "values-zone-ingress"), find(&global, "Service", "values-global-kds")] {
+    for object in [
+        find(&zone, "Service", "values-zone-ingress"),
+        find(&global, "Service", "values-global-kds"),
+    ] {
         let spec = &object["spec"];
         let port = spec["ports"].as_array().unwrap().last().unwrap();
-        assert!(port["port"] == 443 && port["nodePort"] == 30003 && spec["sessionAffinity"] == "ClientIP", "{spec}");
+        assert!(
+            port["port"] == 443 && port["nodePort"] == 30003 && spec["sessionAffinity"] == "ClientIP",
+            "{spec}"
+        );
         for field in ["loadBalancerClass", "externalTrafficPolicy"] {
             assert_eq!(spec[field], service[field]);
         }
@@ -92,10 +110,19 @@ async fn overlays_change_one_kind_of_pod_or_service() {
 #[ignore = "needs helm: make test-platforms"]
 async fn a_value_that_cannot_work_is_refused() {
     for (values, reason) in [
-        (json!({"podLabels": {"app.kubernetes.io/name": "mine"}}), "sets the label app.kubernetes.io/name"),
+        (
+            json!({"podLabels": {"app.kubernetes.io/name": "mine"}}),
+            "sets the label app.kubernetes.io/name",
+        ),
         (json!({"podTemplate": {"spec": {"containers": [{"image": "x"}]}}}), "needs a name"),
-        (json!({"config": {"kubernetes": {"webhooks": {"address": "0.0.0.0:1"}}}}), "use the value controlPlane.webhooks.port"),
-        (json!({"hostNetwork": true, "webhooks": {"port": 10250}}), "the kubelet has port 10250"),
+        (
+            json!({"config": {"kubernetes": {"webhooks": {"address": "0.0.0.0:1"}}}}),
+            "use the value controlPlane.webhooks.port",
+        ),
+        (
+            json!({"hostNetwork": true, "webhooks": {"port": 10250}}),
+            "the kubelet has port 10250",
+        ),
     ] {
         template("zone", &json!({"controlPlane": values})).refused(reason).await;
     }
