@@ -75,7 +75,42 @@ pub struct Alarm {
 /// Identifies an alarm: mesh, service and kind of trouble.
 pub type Key = (String, Callee, Kind);
 
+/// How bad the calls of an alarm are.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Harm {
+    pub what: Kind,
+    /// The share of bad calls, from 0 to 1.
+    pub share: f64,
+}
+
+impl Harm {
+    /// Whether the kind is worse, or the share has risen by half and by at least 25 percentage points.
+    pub fn is_much_worse_than(&self, earlier: &Self) -> bool {
+        // `Kind` lists the worst first.
+        self.what < earlier.what || (self.what == earlier.what && self.share >= (earlier.share * 1.5).max(earlier.share + 0.25))
+    }
+}
+
+/// Says that an alarm's calls have stopped at `at`, in seconds since 1970. `counts` has the last ones.
+pub fn describe_silence(at: u64, what: Kind, counts: &Counts) -> String {
+    let share = |bad: u64, verb: &str| match counts.calls() {
+        calls if bad == 0 || calls == 0 => String::new(),
+        calls if bad >= calls => format!("; the last {calls} {verb}"),
+        calls => format!("; {bad} of the last {calls} {verb}"),
+    };
+    let last = match what {
+        Kind::Failed => share(counts.failed(), "failed"),
+        Kind::Refused => share(counts.refused(), "were refused"),
+        Kind::Slow => String::new(),
+    };
+    format!("no call since {:02}:{:02}:{:02} UTC{last}", at / 3600 % 24, at / 60 % 60, at % 60)
+}
+
 impl Alarm {
+    pub fn extent_of_harm(&self) -> Harm {
+        Harm { what: self.what, share: self.share }
+    }
+
     pub fn key(&self) -> Key {
         (self.mesh.clone(), self.service.clone(), self.what)
     }
@@ -91,6 +126,7 @@ impl Alarm {
         self.certain |= other.certain;
         self.since = self.since.min(other.since);
         self.recovering = self.recovering.min(other.recovering);
+        self.unknown = other.unknown.and(self.unknown.take());
         self.edges.extend(other.edges);
         let callers: BTreeSet<&Caller> = self.edges.iter().map(|edge| &edge.from).collect();
         self.caller_count = callers.len();
@@ -108,6 +144,9 @@ impl Alarm {
 
     /// Says how bad the calls are, as in `31%, usually 0.1%`.
     pub fn extent(&self) -> String {
+        if let Some(unknown) = &self.unknown {
+            return format!("not known now, {unknown}");
+        }
         match (self.recovering, self.p95.zip(self.usual_p95)) {
             (Some(seconds), _) => format!("recovering, no bad call for {seconds} s"),
             (_, Some((now, usual))) if now > usual => format!("p95 {now} ms, usually {usual} ms"),
@@ -131,6 +170,11 @@ impl Alarm {
         let texts: Vec<String> = main.map(|(reason, _)| reason.describe()).collect();
         (!texts.is_empty()).then(|| format!("calls {}", texts.join(", or ")))
     }
+}
+
+/// Returns the 95th percentile from which slow calls are an alarm, in milliseconds.
+pub fn slow_limit(usual_p95: f64) -> f64 {
+    (usual_p95 + LARGE_RISE).max(usual_p95 * LARGE_FACTOR)
 }
 
 /// Formats a share as a percentage. A share above zero is never rounded to 0%.
@@ -173,9 +217,17 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
         }
     }
     // A call that timed out is both slow and failed. Report only the failure.
-    let fails = |(mesh, service, _): &Key| groups.contains_key(&(mesh.clone(), service.clone(), Kind::Failed));
+    let is_called = |at: &usize| edges[*at].quiet_since.is_none();
+    let fails = |(mesh, service, _): &Key| {
+        let failing = groups.get(&(mesh.clone(), service.clone(), Kind::Failed));
+        failing.is_some_and(|members| members.iter().any(is_called))
+    };
     let repeated: Vec<Key> = groups.keys().filter(|key| key.2 == Kind::Slow && fails(key)).cloned().collect();
     groups.retain(|key, _| !repeated.contains(key));
+    // The figures of callers that have stopped would distort those of the others.
+    for members in groups.values_mut().filter(|members| members.iter().any(is_called)) {
+        members.retain(is_called);
+    }
     let mut alarms: Vec<Alarm> = groups
         .into_iter()
         .map(|(key, members)| alarm(key, &members, &edges, &causes))
@@ -334,8 +386,9 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
     };
     let is_slow = what == Kind::Slow;
     let p95 = counts.latency.quantile(0.95);
-    let is_small = |p95: f64| counts.timeouts == 0 && p95 < (usual_p95 + LARGE_RISE).max(usual_p95 * LARGE_FACTOR);
+    let is_small = |p95: f64| counts.timeouts == 0 && p95 < slow_limit(usual_p95);
     certain &= !(is_slow && p95.is_some_and(is_small));
+    let quiet_since = members.iter().filter_map(|at| edges[*at].quiet_since).max();
     Alarm {
         mesh,
         service,
@@ -344,7 +397,7 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
         since,
         caller_count: callers.len(),
         callers: callers.into_iter().take(CALLERS).cloned().collect(),
-        calls_per_second: rate,
+        calls_per_second: if quiet_since.is_some() { 0.0 } else { rate },
         share: now,
         usual_share: usual / weight,
         p95: p95.map(f64::trunc).filter(|_| is_slow),
@@ -352,7 +405,7 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
         cause: best.first().cloned(),
         others: best.iter().skip(1).cloned().collect(),
         recovering,
-        unknown: None,
+        unknown: quiet_since.map(|at| describe_silence(at, what, &counts)),
         last_bad: members
             .iter()
             .try_fold(0, |last, at| Some(edges[*at].last_bad?.max(last)))

@@ -17,9 +17,11 @@ pub const SWITCH: &str = "ursa.tap";
 /// Maximum length of a shown path, in bytes.
 pub const MAX_PATH: usize = 256;
 
-/// Returns the format of the line for a call. `listener` names the destination of the listener's calls.
+/// Returns the format of the line for a call. `listener` names the destination of the listener's calls. An inbound logs the
+/// caller's address in place of the called host.
 pub fn format(listener: &str, is_http: bool) -> String {
-    let (cluster, host, listener) = (outcome::CLUSTER, outcome::HOST, listener.replace('%', "%%"));
+    let host = if listener.starts_with(outcome::INBOUND) { "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%" } else { outcome::HOST };
+    let (cluster, listener) = (outcome::CLUSTER, listener.replace('%', "%%"));
     let common =
         format!("{cluster}\t{listener}\t{host}\t%START_TIME(%s%3f)%\t%DURATION%\t%BYTES_RECEIVED%\t%BYTES_SENT%\t%RESPONSE_FLAGS%");
     if !is_http {
@@ -70,7 +72,7 @@ pub fn parse(line: &str) -> Option<Call> {
                 flags,
                 call.grpc_status,
                 status,
-                is_service || (listener == PASSTHROUGH && !cluster.is_empty()),
+                outcome::is_routed(cluster, listener),
             )
         }
         _ => return None,
@@ -130,7 +132,10 @@ fn explain(reason: Reason, service: &str, flags: &str, was_sent: bool) -> String
             return format!("{} from {from}", reason.describe());
         }
     };
-    text.to_owned()
+    match service.starts_with(outcome::INBOUND) {
+        true => text.replace("the caller's", "the service's"),
+        false => text.to_owned(),
+    }
 }
 
 #[cfg(test)]

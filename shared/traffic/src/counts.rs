@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latency;
-use crate::outside::{Host, MAX_HOSTS};
+use crate::outside::{Host, MAX_HOSTS, Protocol};
 use crate::reason::Reason;
 
 /// Maximum number of destination zones that are counted per edge. Request attempts to further zones are not counted.
@@ -97,6 +97,19 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
+/// Counts the connections that the sidecar has let through to a host.
+impl From<&Host> for Counts {
+    fn from(host: &Host) -> Self {
+        let mut counts = Self {
+            connections: host.connections.saturating_sub(host.blocked),
+            connect_failures: host.failed,
+            ..Self::default()
+        };
+        counts.add_reason(Reason::Unreachable, host.failed);
+        counts
+    }
+}
+
 impl Counts {
     /// All counters, in an order that is part of the stored form.
     pub(crate) fn numbers(&self) -> [u64; 11] {
@@ -156,6 +169,14 @@ impl Counts {
         other.reasons.iter().for_each(|(reason, calls)| self.add_reason(*reason, *calls));
         other.instances.iter().for_each(|(host, calls)| self.add_instance(host, *calls));
         other.hosts.iter().for_each(|host| host.add_to(&mut self.hosts));
+    }
+
+    /// Returns the connections to one of the `hosts`, such as `api.example.com:443`. Those to an HTTP host say nothing about its
+    /// requests, and are left out.
+    #[must_use]
+    pub fn of_host(&self, name: &str) -> Self {
+        let host = self.hosts.iter().find(|host| host.protocol != Protocol::Http && host.to_string() == name);
+        host.map(Self::from).unwrap_or_default()
     }
 
     /// Adds to [`Counts::reasons`].
@@ -249,7 +270,7 @@ impl Counts {
     }
 
     /// The number of reports in which a pool was [`Reason::Stalled`].
-    pub(crate) fn stalls(&self) -> u64 {
+    pub fn stalls(&self) -> u64 {
         self.calls_with(|reason| reason == Reason::Stalled)
     }
 
@@ -265,6 +286,18 @@ impl Counts {
             0 => self.connect_failures.saturating_add(self.no_endpoint),
             _ => self.status_5xx,
         }
+    }
+
+    /// Whether many of the refused calls may be denials, and not answers such as 404. Also true if the proxies do not report how calls end.
+    pub fn has_denials(&self) -> bool {
+        let answers = self.calls_with(|reason| reason.is_refusal() && !reason.is_denial());
+        let denials = self.refused().saturating_sub(answers);
+        denials > 0 && (denials >= answers || denials.saturating_mul(10) >= self.calls())
+    }
+
+    /// Whether the counts say anything about the service: they have a call, a failure, or an answer on an open connection.
+    pub(crate) fn has_news(&self) -> bool {
+        self.calls() > 0 || self.failures() > 0 || self.stalls() > 0 || self.received_bytes > 0
     }
 
     /// Calls that the service, or a policy in front of it, refused.

@@ -61,9 +61,9 @@ const MAX_BAD_SHARE: f64 = 0.95;
 const RECOVERY_EVIDENCE: f64 = 5.0;
 /// How many seconds an edge's calls must be good again before its notice or alarm ends.
 const RECOVERY_SECONDS: u64 = 60;
-/// An edge's notice or alarm ends after this many seconds without any calls.
+/// An edge's notice ends after this many seconds without any calls. An alarm does not.
 const IDLE_SECONDS: u64 = 300;
-/// If an edge's share of bad calls stays raised for this many seconds, the detector starts to learn that share as the new baseline.
+/// If an edge's share of slow or refused calls stays raised for this many seconds, the detector learns it as usual. It never learns failures so.
 const ACCEPTED: u64 = 3600;
 
 /// The share of calls that count as slow on a healthy edge: those above its 95th percentile.
@@ -167,7 +167,7 @@ impl Health {
 }
 
 /// Tests one edge for failed, refused and slow calls. The zone control plane keeps one per edge.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Watch {
     tests: [Test; 3],
     latency: LatencyBaseline,
@@ -178,14 +178,14 @@ pub struct Watch {
 }
 
 /// The number of bad calls and of all calls.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Tally {
     bad: u32,
     calls: u32,
 }
 
 /// The state of the statistical test for one kind of bad calls (failed, refused or slow) on one edge.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Test {
     kind: Kind,
     /// The completed parts of the edge's history, newest last.
@@ -212,7 +212,7 @@ struct Test {
 }
 
 /// Learns the 95th percentile of an edge's latency.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct LatencyBaseline {
     past: VecDeque<f64>,
     part: Latency,
@@ -246,7 +246,7 @@ impl Watch {
         self.tests.iter().find(|test| test.kind == kind)?.usual
     }
 
-    /// Adds the counts of the `seconds` before `now`. Call it even without calls: trouble ends after five idle minutes.
+    /// Adds the counts of the `seconds` before `now`. Call it even without calls: a notice ends after five idle minutes.
     pub fn count(&mut self, now: u64, seconds: u64, counts: &Counts, usual: &MeanShares) {
         if self.tests.iter().all(|test| test.kind != Kind::Slow || test.evidence <= 0.0) {
             self.p95_before = self.latency.usual();
@@ -257,10 +257,10 @@ impl Watch {
         }
     }
 
-    /// Discards the detected problems and the newest calls, because they belong to an [`crate::outage`]. Calls during an outage must not
-    /// become part of the baseline.
-    pub(crate) fn forget_newest(&mut self) {
-        for test in &mut self.tests {
+    /// Discards the detected problems and the newest calls, because they belong to an [`crate::outage`] of this kind. They must not become
+    /// part of the baseline. An alarm about failed calls outlasts an outage of another kind.
+    pub(crate) fn forget_newest(&mut self, kind: Kind) {
+        for test in self.tests.iter_mut().filter(|test| test.kind == kind || !test.is_failing()) {
             test.end();
             (test.part, test.part_seconds) = (Tally::default(), 0);
         }
@@ -281,6 +281,15 @@ impl Watch {
             }
         }
         self.latency.take(seconds, &counts.latency);
+    }
+
+    /// Creates a watch for which calls like these are usual.
+    pub(crate) fn used_to(counts: &Counts) -> Self {
+        let (mut watch, mut many) = (Self::default(), Counts::default());
+        // A few calls would not outweigh `PRIOR`.
+        (0..MIN_RESPONSES).for_each(|_| many.add(counts));
+        watch.recall(FIRST_PART, &many);
+        watch
     }
 
     fn step(&self, now: u64, seconds: u64, counts: &Counts) -> Step {
@@ -442,14 +451,14 @@ impl Test {
 
     fn take(&mut self, begin: u64, seconds: u64, step: Tally, mean: f64) {
         if step.calls == 0 {
-            if begin.saturating_sub(self.last_call) >= IDLE_SECONDS {
+            if begin.saturating_sub(self.last_call) >= IDLE_SECONDS && self.level < Some(Level::Alarm) {
                 self.end();
             }
             return;
         }
         self.last_call = begin;
         if let Some(usual) = self.usual {
-            self.test(begin, seconds, step, usual);
+            self.test(begin, seconds, step, if self.is_failing() { self.usual_before } else { usual });
         }
         if self.learns(begin) {
             self.learn(seconds, step, mean);
@@ -499,9 +508,14 @@ impl Test {
         self.level = None;
     }
 
-    /// Whether the baseline may learn now. It pauses during an alarm, unless the alarm lasts long or the history is too short to trust.
+    fn is_failing(&self) -> bool {
+        self.kind == Kind::Failed && self.level == Some(Level::Alarm)
+    }
+
+    /// Whether the baseline may learn now. It pauses during an alarm. For slow and refused calls, it goes on if the alarm lasts long or
+    /// the history is too short to trust.
     fn learns(&self, now: u64) -> bool {
-        self.level < Some(Level::Alarm) || now >= self.since + ACCEPTED || self.past.len() < PARTS
+        !self.is_failing() && (self.level < Some(Level::Alarm) || now >= self.since + ACCEPTED || self.past.len() < PARTS)
     }
 
     fn learn(&mut self, seconds: u64, step: Tally, mean: f64) {
@@ -566,26 +580,5 @@ impl LatencyBaseline {
         if self.past.len() > PARTS + TOO_NEW {
             self.past.pop_front();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn trouble_that_began_before_a_restart_is_not_usual() {
-        let counts = |requests, status_5xx| Counts {
-            requests,
-            status_5xx,
-            ..Counts::default()
-        };
-        let level = |minutes: usize| {
-            let mut watch = Watch::default();
-            (0..minutes).for_each(|_| watch.recall(60, &counts(600, 0)));
-            (1..=18).for_each(|step| watch.count(1_800_000_000 + 10 * step, 10, &counts(100, 40), &MeanShares::default()));
-            watch.troubles().next().map(|trouble| trouble.level)
-        };
-        assert_eq!((level(0), level(60)), (None, Some(Level::Alarm)));
     }
 }

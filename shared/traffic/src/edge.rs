@@ -12,6 +12,12 @@ const PASSTHROUGH_KIND: &str = "MeshPassthrough";
 /// The workload name that stands for all callers without a sidecar.
 pub const OUTSIDE: &str = "outside";
 
+/// Whether `text` is `name` or `name.namespace`.
+pub fn names(text: &str, name: &str, namespace: &str) -> bool {
+    let rest = text.strip_prefix(name);
+    rest.is_some_and(|rest| rest.is_empty() || (!namespace.is_empty() && rest.strip_prefix('.') == Some(namespace)))
+}
+
 /// Calls of one workload in one zone to one port of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Edge {
@@ -92,7 +98,17 @@ impl Callee {
         }
     }
 
-    /// Whether this is [`Callee::passthrough`].
+    /// One host outside of the mesh, such as `api.example.com:443`. Only alarms name such a callee.
+    pub fn host(name: String) -> Self {
+        Self { name, ..Self::passthrough() }
+    }
+
+    /// Whether this is a [`Callee::host`].
+    pub fn is_host(&self) -> bool {
+        self.is_passthrough() && self.name != PASSTHROUGH
+    }
+
+    /// Whether this is [`Callee::passthrough`], or one of its hosts.
     pub fn is_passthrough(&self) -> bool {
         self.kind == PASSTHROUGH_KIND
     }

@@ -3,8 +3,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::cause::{Others, Revision};
 use crate::counts::Counts;
-use crate::detector::{Health, Trouble};
-use crate::edge::{Callee, Edge};
+use crate::deploys::Deploy;
+use crate::detector::{Health, Kind, Trouble};
+use crate::edge::{Callee, Edge, names};
+use crate::verdict::Proof;
 
 /// A zone's report of degraded edges and of the changes that may explain them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -22,6 +24,45 @@ pub struct Findings {
     /// The other zones that this zone's control plane cannot reach through any ingress, as pairs of mesh and zone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable_zones: Vec<(String, String)>,
+    /// The alarms that have ended in the last hour.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ended: Vec<Ended>,
+    /// The services whose calls a user has accepted in the last hour.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accepted: Vec<Acceptance>,
+    /// The recent deploys of this zone's workloads, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deploys: Vec<Deploy>,
+}
+
+/// The end of the last alarm of one kind about a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ended {
+    pub mesh: String,
+    /// The service, without a port.
+    pub service: Callee,
+    pub kind: Kind,
+    /// The end, in seconds since 1970.
+    pub at: u64,
+    /// `None` if nothing has shown that the calls are good again.
+    pub proof: Option<Proof>,
+}
+
+/// A user's decision that the calls to a service are usual as they are.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Acceptance {
+    pub mesh: String,
+    /// The service's name: `NAME` in all namespaces, or `NAME.NAMESPACE`.
+    pub service: String,
+    /// The time of the decision, in seconds since 1970.
+    pub at: u64,
+}
+
+impl Acceptance {
+    /// Whether the decision is about this service.
+    pub fn covers(&self, mesh: &str, service: &Callee) -> bool {
+        self.mesh == mesh && names(&self.service, &service.name, &service.namespace)
+    }
 }
 
 /// An edge on which many calls of the last [`crate::monitor::FAILING_SECONDS`] have failed or were denied.
@@ -47,6 +88,9 @@ pub struct DegradedEdge {
     /// The time of the last report with a failed or refused call, in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_bad: Option<u64>,
+    /// The time of the edge's last calls, if it has had none for a minute. `counts` then covers the minute before that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quiet_since: Option<u64>,
     /// The counts of the last minute. If the trouble began less than a minute ago, they cover only the time since then.
     pub counts: Counts,
     /// The period that `counts` covers, in seconds. `None` means one minute.

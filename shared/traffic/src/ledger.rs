@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::counts::Counts;
 use crate::edge::{Callee, Caller, Edge};
 use crate::findings::Findings;
-use crate::outcome::PASSTHROUGH;
+use crate::outcome::{INBOUND, PASSTHROUGH};
+use crate::outside::Protocol;
 use crate::report::{OTHERS, Report};
 
 mod exact;
@@ -23,6 +24,8 @@ pub use totals::Total;
 
 /// Maximum number of edges. The calls of further edges are summed per mesh.
 pub const MAX_EDGES: usize = 10_000;
+/// Maximum number of edges to single hosts outside of the mesh. They serve only alarms, and no window lists them.
+const MAX_HOST_EDGES: usize = 1000;
 /// Recent counts are summed over intervals of this many seconds.
 const STEP: u64 = 2;
 /// The counts that are saved to the history are summed over intervals of this many seconds.
@@ -81,6 +84,8 @@ struct Reporter {
     open: Vec<(Arc<Edge>, u64)>,
     caller: Caller,
     account: Option<String>,
+    /// Set if the report had calls of callers without a sidecar.
+    outside: Option<Caller>,
     /// The next report is expected until this time. It is zero if the proxy has reported that its calls have ended.
     expected_until: u64,
 }
@@ -89,6 +94,8 @@ struct Reporter {
 #[derive(Debug, Default)]
 pub struct Ledger {
     edges: HashMap<Arc<Edge>, Series>,
+    /// Number of the `edges` that lead to a [`Callee::host`].
+    host_edges: usize,
     reporters: BTreeMap<(String, String), Reporter>,
     totals: totals::Totals,
 }
@@ -207,7 +214,7 @@ impl Ledger {
         if last.is_some_and(|last| last.instance == report.instance && last.number >= report.number) {
             return false;
         }
-        let mut open = Vec::new();
+        let (mut open, mut outside) = (Vec::new(), None);
         for cluster in &report.clusters {
             let to = match cluster.name.as_str() {
                 OTHERS => Some(Callee::others()),
@@ -215,16 +222,24 @@ impl Ledger {
                 name => service(name),
             };
             let Some(to) = to else { continue };
-            let edge = Edge {
-                mesh: report.mesh.clone(),
-                from: from.caller.clone(),
-                to,
+            let (caller, identity) = match cluster.name.starts_with(INBOUND) {
+                true => (outside.insert(Caller::outside(&from.caller.zone)).clone(), None),
+                false => (from.caller.clone(), from.identity.as_ref()),
             };
+            let edge_to = |to| Edge { mesh: report.mesh.clone(), from: caller.clone(), to };
+            if to.is_host() {
+                self.count_host(now, edge_to(to), &cluster.counts);
+                continue;
+            }
+            // The requests to an HTTP host come as a cluster of their own.
+            for host in cluster.counts.hosts.iter().filter(|host| host.protocol != Protocol::Http && !host.is_others()) {
+                self.count_host(now, edge_to(Callee::host(host.to_string())), &host.into());
+            }
             let counts = Counts {
                 classified: if from.has_outcomes { cluster.counts.calls() } else { 0 },
                 ..cluster.counts.clone()
             };
-            let (edge, series) = self.count(now, edge, from.identity.as_ref(), &counts);
+            let (edge, series) = self.count(now, edge_to(to), identity, &counts);
             series.timing.note(now, report, cluster);
             self.totals
                 .add(now, totals::exported(&edge, &from.caller, from.account.as_ref()), &counts);
@@ -239,14 +254,23 @@ impl Ledger {
             open,
             caller: from.caller.clone(),
             account: from.account.clone(),
+            outside,
             expected_until: exact::expected_until(now, report),
         };
         self.reporters.insert(key, reporter);
         true
     }
 
+    fn count_host(&mut self, now: u64, edge: Edge, counts: &Counts) {
+        if self.edges.contains_key(&edge) || (self.host_edges < MAX_HOST_EDGES && counts.calls() > counts.failed()) {
+            let (_, series) = self.series(now, Arc::new(edge));
+            series.record(now, None, counts);
+            series.unsaved.clear();
+        }
+    }
+
     fn count(&mut self, now: u64, edge: Edge, identity: Option<&String>, counts: &Counts) -> (Arc<Edge>, &mut Series) {
-        let (edge, identity) = match self.edges.len() < MAX_EDGES || self.edges.contains_key(&edge) {
+        let (edge, identity) = match self.edges.len() < MAX_EDGES + self.host_edges || self.edges.contains_key(&edge) {
             true => (edge, identity),
             false => (edge.into_others(), None),
         };
@@ -257,6 +281,7 @@ impl Ledger {
 
     /// Returns the edge's shared key and its series. Creates the series if the edge is new.
     fn series(&mut self, now: u64, edge: Arc<Edge>) -> (Arc<Edge>, &mut Series) {
+        self.host_edges += usize::from(edge.to.is_host() && !self.edges.contains_key(&edge));
         let entry = self.edges.entry(edge);
         let edge = entry.key().clone();
         let new = || Series {
@@ -307,6 +332,7 @@ impl Ledger {
     pub fn forget(&mut self, now: u64) {
         self.edges.retain(|_, series| series.last + KEPT > now);
         self.totals.forget(now);
+        self.host_edges = self.edges.keys().filter(|edge| edge.to.is_host()).count();
         self.reporters
             .retain(|_, reporter| reporter.expected_until.max(reporter.at + SILENT) > now);
     }
@@ -315,6 +341,10 @@ impl Ledger {
     pub fn drain(&mut self) -> Vec<(Arc<Edge>, Counts)> {
         let take = |(edge, series): (&Arc<Edge>, &mut Series)| (edge.clone(), std::mem::take(&mut series.new));
         self.edges.iter_mut().map(take).collect()
+    }
+
+    fn listed(&self) -> impl Iterator<Item = (&Arc<Edge>, &Series)> {
+        self.edges.iter().filter(|(edge, _)| !edge.to.is_host())
     }
 
     /// Open connections by edge.
@@ -356,7 +386,7 @@ impl Ledger {
 
     /// The time of an edge's last report with a bad call.
     pub fn last_bad(&self, edge: &Edge) -> Option<u64> {
-        self.edges.get(edge).map(|series| series.last_bad)
+        self.edges.get(edge).map(|series| series.last_bad).filter(|at| *at > 0)
     }
 
     /// All edges that had calls in the last hour.
@@ -402,7 +432,7 @@ impl Ledger {
     }
 
     fn flows(&self, begins: Range<u64>, open: &HashMap<&Edge, u64>, wanted: impl Fn(&Edge) -> bool) -> Vec<Flow> {
-        let flows = self.edges.iter().filter(|(edge, _)| wanted(edge)).map(|(edge, series)| Flow {
+        let flows = self.listed().filter(|(edge, _)| wanted(edge)).map(|(edge, series)| Flow {
             edge: Edge::clone(edge),
             open: open.get(edge.as_ref()).copied().unwrap_or(0),
             counts: series.sum(begins.clone()),

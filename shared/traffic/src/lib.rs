@@ -7,11 +7,13 @@
 //!                          [`detector`], [`outage`] per edge <-+-> [`Findings`] -> [`alarms`] that users see, with their [`cause`]
 //! ```
 //! Calls are counted at the caller: only the caller sees failed connections, and its proxy's token proves its identity.
+//! The called sidecar counts only for callers without a sidecar.
 
 pub mod alarms;
 pub mod call_log;
 pub mod cause;
 pub mod counts;
+pub mod deploys;
 pub mod detector;
 pub mod edge;
 pub mod findings;

@@ -8,12 +8,21 @@ use std::sync::Arc;
 
 use crate::cause::{Others, Revision};
 use crate::counts::Counts;
-use crate::detector::{Health, Kind, MeanShares, Trouble, Watch};
+use crate::deploys::Deploys;
+use crate::detector::{Health, Kind, Level, MeanShares, Trouble, Watch};
 use crate::edge::{Callee, Caller, Edge};
-use crate::findings::{ChangeImpact, DegradedEdge, FailingEdge, Findings};
+use crate::findings::{Acceptance, ChangeImpact, DegradedEdge, FailingEdge, Findings};
 use crate::ledger::Ledger;
 use crate::outage::{self, Baseline, Outage};
 use crate::reason::Reason;
+use crate::verdict::Proof;
+
+mod endings;
+#[cfg(test)]
+mod tests;
+
+pub use endings::Memory;
+use endings::{End, LastCalls};
 
 /// Seconds between two calls of `Monitor::observe`.
 pub const STEP: u64 = 10;
@@ -40,8 +49,12 @@ const MEAN: u64 = 300;
 pub struct Monitor {
     watches: HashMap<Arc<Edge>, Watch>,
     outages: HashMap<Arc<Edge>, Vec<Outage>>,
-    /// For each outage that ended in the last hour: its end, and the usual share of bad calls before it.
-    ends: HashMap<(Arc<Edge>, Kind), (u64, f64)>,
+    /// The alarms that ended in the last hour.
+    ends: HashMap<(Arc<Edge>, Kind), End>,
+    /// The newest calls of each degraded edge.
+    last_calls: HashMap<Arc<Edge>, LastCalls>,
+    accepted: Vec<Acceptance>,
+    pub deploys: Deploys,
     means: HashMap<String, MeanShares>,
     means_at: u64,
     changes: VecDeque<Change>,
@@ -119,7 +132,7 @@ impl Monitor {
         }
     }
 
-    /// Adds each edge's counts since the previous call of this method. The monitor forgets edges that are missing from `counted`.
+    /// Adds each edge's counts since the previous call of this method. The monitor forgets healthy edges that are missing from `counted`.
     pub fn observe(&mut self, now: u64, counted: Vec<(Arc<Edge>, Counts)>) {
         let seconds = now.saturating_sub(std::mem::replace(&mut self.looked, now));
         if now >= self.means_at + MEAN {
@@ -137,17 +150,22 @@ impl Monitor {
         for (edge, counts) in counted {
             let mut watch = before.remove(&edge).unwrap_or_default();
             let mean = self.means.get(&edge.mesh).copied().unwrap_or_default();
-            if self
-                .outages
-                .get(&edge)
-                .into_iter()
-                .flatten()
-                .all(|outage| outage.may_become_usual(now))
-            {
-                watch.count(now, seconds, &counts, &mean);
+            match self.outages.get_mut(&edge) {
+                Some(outages) => outages.iter_mut().for_each(|outage| outage.count(&counts)),
+                None => {
+                    let failing = |watch: &Watch| watch.troubles().find(|one| (one.kind, one.level) == (Kind::Failed, Level::Alarm));
+                    let alarm = failing(&watch);
+                    watch.count(now, seconds, &counts, &mean);
+                    if let Some(Trouble { kind, usual, .. }) = alarm.filter(|_| failing(&watch).is_none()) {
+                        let minute = self.last_calls.get(&edge).map_or(&counts, |last| &last.counts);
+                        let proof = Some(Proof::Calls(minute.calls() - minute.failed()));
+                        self.ends.insert((edge.clone(), kind), End { at: now, usual, proof });
+                    }
+                }
             }
             self.watches.insert(edge, watch);
         }
+        self.watches.extend(before.into_iter().filter(|(edge, _)| self.last_calls.contains_key(edge)));
     }
 
     /// Starts and ends outages based on the ledger's newest counts. Returns whether a new outage began.
@@ -161,23 +179,23 @@ impl Monitor {
                 watches.insert(edge.clone(), Watch::default());
             }
         }
-        self.ends.retain(|_, (end, _)| *end + KEPT > now);
+        self.ends.retain(|_, end| end.at + KEPT > now);
+        self.accepted.retain(|accepted| accepted.at + KEPT > now);
         let ends = &mut self.ends;
-        let baseline = |watch: Option<&Watch>, edge: &Edge, kind, last: Option<(u64, f64)>| Baseline {
+        let baseline = |watch: Option<&Watch>, edge: &Edge, kind, last: Option<End>| Baseline {
             // An edge without a history keeps the share from before its last outage, because the totals include that outage.
-            usual: watch.and_then(|watch| watch.usual(kind)).or(last.map(|(_, usual)| usual)),
+            usual: watch.and_then(|watch| watch.usual(kind)).or(last.map(|end| end.usual)),
             usual_p95: watch.and_then(Watch::usual_p95),
             needs_good_past: edge.to.is_passthrough(),
-            last_end: last.map_or(0, |(end, _)| end),
+            last_end: last.map_or(0, |end| end.at),
         };
         self.outages.retain(|edge, outages| {
-            let Some(recent) = ledger.recent(edge) else { return false };
-            let is_over = |outage: &mut Outage| outage.is_over(recent, baseline(watches.get(edge), edge, outage.trouble.kind, None), now);
-            ends.extend(
-                outages
-                    .extract_if(.., is_over)
-                    .map(|outage| ((edge.clone(), outage.trouble.kind), (now, outage.trouble.usual))),
-            );
+            outages.retain(|outage| {
+                let Trouble { kind, usual, .. } = outage.trouble;
+                let proof = ledger.recent(edge).and_then(|recent| outage.proof_of_end(recent, now)).map(Proof::Calls);
+                ends.extend(proof.map(|_| ((edge.clone(), kind), End { at: now, usual, proof })));
+                proof.is_none()
+            });
             !outages.is_empty()
         });
         let bad = ledger.with_bad_calls(now).map(|edge| (edge, &[Kind::Failed, Kind::Refused][..]));
@@ -197,15 +215,20 @@ impl Monitor {
                     _ => Outage::begin(kind, recent, baseline(watches.get(edge), edge, kind, last), now),
                 };
                 if let Some(mut new) = new.filter(|new| known.is_none() || new.is_total()) {
-                    new.trouble.since = known.map_or(new.trouble.since, |known| known.trouble.since);
+                    let noticed = || watches.get(edge)?.troubles().find(|one| (one.kind, one.level) == (kind, Level::Alarm));
+                    if let Some(first) = known.map(|known| known.trouble).or_else(noticed) {
+                        (new.trouble.since, new.trouble.usual) = (first.since, first.usual);
+                    }
                     let outages = self.outages.entry(edge.clone()).or_default();
                     outages.retain(|outage| outage.trouble.kind != kind);
                     outages.push(new);
-                    watches.get_mut(edge).into_iter().for_each(Watch::forget_newest);
+                    watches.get_mut(edge).into_iter().for_each(|watch| watch.forget_newest(kind));
                     has_begun = true;
                 }
             }
         }
+        self.leave_to_hosts(now, ledger);
+        self.follow_callers(now, ledger);
         has_begun
     }
 
@@ -230,13 +253,15 @@ impl Monitor {
         let outage_since = outages().map(|outage| outage.trouble.since).min();
         let worst_since = outages().map(|outage| outage.worst_since).max().unwrap_or(0);
         let seconds = outage_since.map_or(MINUTE, |since| now.saturating_sub(since + 2 * outage::STEP).clamp(1, MINUTE));
+        let (counts, last) = (ledger.counts(edge, now, seconds), self.last_calls.get(edge));
         DegradedEdge {
             edge: edge.clone(),
             troubles,
             health: outage_since.map_or_else(|| watch.health(), |since| Health::of_outage(since, worst_since, now)),
             usual_p95: outages().find_map(|outage| outage.usual_p95).or_else(|| watch.usual_p95()),
             last_bad: ledger.last_bad(edge),
-            counts: ledger.counts(edge, now, seconds),
+            quiet_since: last.filter(|last| last.is_quiet(now)).map(|last| last.at),
+            counts: last.filter(|_| !counts.has_news()).map_or(counts, |last| last.counts.clone()),
             seconds: Some(seconds),
         }
     }
@@ -313,119 +338,10 @@ impl Monitor {
             edges: edges.collect(),
             changes,
             failing,
-            new_edges: self.watches.iter().filter(|(edge, watch)| watch.is_new() && wanted(edge)).count(),
+            new_edges: self.watches.iter().filter(|(edge, watch)| watch.is_new() && !edge.to.is_host() && wanted(edge)).count(),
             unreachable_zones: Vec::new(),
+ ended: self.ended(&wanted), accepted: self.accepted.clone(), deploys: self.deploys.recent(now).cloned().collect(),
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ledger::Source;
-    use crate::report::{Cluster, Report};
-
-    const START: u64 = 1_800_000_000;
-
-    /// Simulates 20 calls every two seconds, of which `failed` fail quickly. Returns the monitor, and the seconds at which the edge was
-    /// degraded.
-    fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Monitor, Vec<u64>) {
-        play_counts(seconds, |second| {
-            requests(failed(second), if failed(second) > 0 { 2.0 } else { 50.0 })
-        })
-    }
-
-    fn requests(status_5xx: u64, milliseconds: f64) -> Counts {
-        let mut counts = Counts {
-            requests: 20,
-            status_5xx,
-            ..Counts::default()
-        };
-        counts.latency.count(milliseconds, 20);
-        counts
-    }
-
-    fn play_counts(seconds: u64, counts: impl Fn(u64) -> Counts) -> (Monitor, Vec<u64>) {
-        let (mut ledger, mut lookout, mut troubled) = (Ledger::default(), Monitor::default(), Vec::new());
-        for second in (2..seconds).step_by(2) {
-            let counts = counts(second);
-            let report = Report {
-                number: second,
-                clusters: vec![Cluster {
-                    counts,
-                    ..Cluster::default()
-                }],
-                ..Report::default()
-            };
-            ledger.take(START + second, &Source::default(), &report, |_| Some(Callee::others()));
-            if second % STEP == 0 {
-                lookout.observe(START + second, ledger.drain());
-            }
-            lookout.check_outages(START + second, &ledger);
-            troubled.extend(lookout.is_troubled().then_some(second));
-        }
-        (lookout, troubled)
-    }
-
-    #[test]
-    fn a_fortyfold_latency_is_found_as_quickly_as_an_outage_also_on_a_new_edge() {
-        let slow = |seconds: std::ops::Range<u64>, milliseconds| {
-            let (_, troubled) = play_counts(9000, |second| {
-                requests(0, if seconds.contains(&second) { milliseconds } else { 10.0 })
-            });
-            Vec::from_iter(troubled.iter().map(|second| second - seconds.start))
-        };
-        for begin in [40, 600] {
-            let troubled = slow(begin..begin + 100, 400.0);
-            assert!(matches!(troubled[..], [..=16, .., 100..=124]), "{troubled:?}");
-        }
-        assert!(slow(600..608, 400.0).is_empty() && slow(600..630, 100.0).is_empty());
-        let lasting = slow(600..9000, 400.0);
-        assert!(matches!(lasting.last(), Some(3600..8000)), "it becomes usual: {:?}", lasting.last());
-    }
-
-    #[test]
-    fn a_stalled_pool_is_an_outage_until_answers_come_on_its_old_connections() {
-        let troubled = |others_get| {
-            let counts = |second| {
-                let is_stalled = (100..200).contains(&second);
-                let mut counts = Counts {
-                    received_bytes: if is_stalled { others_get } else { 500 },
-                    ..Counts::default()
-                };
-                counts.add_reason(Reason::Stalled, is_stalled.into());
-                counts
-            };
-            play_counts(400, counts).1
-        };
-        assert!(matches!(troubled(0)[..], [..=116, .., 200..=224]), "{:?}", troubled(0));
-        assert_eq!(troubled(400), [0; 0]);
-    }
-
-    #[test]
-    fn an_outage_ends_soon_after_its_repair_and_does_not_become_usual() {
-        let (lookout, troubled) = play(900, |second| if (150..600).contains(&second) { 20 } else { 0 });
-        assert!(matches!(troubled[..], [..=166, .., ..=624]), "{troubled:?}");
-        let watch = lookout.watches.values().next().unwrap();
-        assert!(watch.usual(Kind::Failed).unwrap() < 0.01 && watch.usual_p95().unwrap() >= 50.0);
-    }
-
-    #[test]
-    fn an_earlier_outage_is_not_what_is_usual() {
-        let (lookout, _) = play(160, |second| if (10..70).contains(&second) || second >= 120 { 20 } else { 0 });
-        let trouble = lookout.outages.values().flatten().next().unwrap().trouble;
-        assert!(trouble.since > START + 110 && trouble.usual < 0.005, "{trouble:?}");
-    }
-
-    #[test]
-    fn a_partial_outage_that_becomes_total_keeps_both_times() {
-        let (lookout, _) = play(330, |second| match second {
-            ..130 => 0,
-            130..300 => 5,
-            _ => 20,
-        });
-        let outage = lookout.outages.values().flatten().next().unwrap();
-        let times = [outage.trouble.since, outage.worst_since].map(|time| time - START);
-        assert!(matches!(times, [124..=130, 294..=300]), "{times:?}");
-    }
-}

@@ -4,6 +4,8 @@
 //! [`crate::detector`] finds much smaller changes, but needs two minutes of history and two minutes of evidence. This test needs no
 //! history. It looks at *runs*, which are sequences of consecutive steps up to the present. It picks the run in which the bad calls exceed
 //! a threshold share by the most, and requires bad calls in each third of that run.
+use serde::{Deserialize, Serialize};
+
 use crate::counts::Counts;
 use crate::detector::{Kind, Level, Trouble};
 use crate::latency::Latency;
@@ -37,13 +39,11 @@ const PARTIAL_RISE: f64 = 0.15;
 const LEAST_BEFORE: f64 = 10.0;
 /// An outage ends when the share of bad calls has been within [`RECOVERED_RISE`] of the usual one for this many seconds.
 const RECOVERED_SECONDS: u64 = 20;
-const RECOVERED_RISE: f64 = 0.05;
+/// The share of bad calls by which recovered calls may exceed their usual share.
+pub const RECOVERED_RISE: f64 = 0.05;
 /// Decides how many consecutive good calls show a recovery. There must be enough good calls that, at the failure rate of the outage, this
 /// many of them would have been bad.
 const EXPECTED_BAD: f64 = 5.0;
-/// Seconds after which the failures of a partial outage begin to count as normal. The baseline then learns the higher failure rate, so a
-/// permanent rise is not reported as an outage forever.
-const ACCEPTED: u64 = 3600;
 
 /// A call counts as slow if it takes this many times the usual 95th percentile, and at least [`SLOW_RISE`] more.
 const SLOW_FACTOR: f64 = 5.0;
@@ -53,13 +53,15 @@ pub const SLOW_RISE: f64 = 250.0;
 const SLOW_RECENT: u64 = 30;
 
 /// An edge's ongoing outage of one kind.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Outage {
     pub trouble: Trouble,
     /// When the outage reached its present extent, in seconds since 1970. This is later than its start if a partial outage became total.
     pub worst_since: u64,
     /// The 95th percentile of the latency before the outage, in milliseconds. Set only for slow calls.
     pub usual_p95: Option<f64>,
+    /// Number of good calls since the last bad one. A rare caller makes too few within the recent steps.
+    good_in_a_row: f64,
 }
 
 /// Facts about an edge's past, with which the outage test compares the edge's recent calls.
@@ -208,8 +210,9 @@ impl Outage {
             kind,
             level: Level::Alarm,
             // Subtract one step, because calls happen before they are reported.
-            since: since.saturating_sub(STEP),
-            usual: usual.unwrap_or(0.0),
+            since: since.saturating_sub(STEP).max(baseline.last_end),
+            // Calls that never worked have no usual share to which they could return.
+            usual: usual.filter(|usual| *usual < 0.5).unwrap_or(0.0),
             share: run.share(),
             bad: run.bad as u64,
             recovering: None,
@@ -218,6 +221,7 @@ impl Outage {
             trouble,
             worst_since: trouble.since,
             usual_p95,
+            good_in_a_row: 0.0,
         })
     }
 
@@ -226,18 +230,17 @@ impl Outage {
         self.trouble.share >= TOTAL_SHARE
     }
 
-    /// Whether the outage is partial or only slow, and has lasted so long that the baseline learns from its calls.
-    pub fn may_become_usual(&self, now: u64) -> bool {
-        now >= self.trouble.since + ACCEPTED && (!self.is_total() || self.trouble.kind == Kind::Slow)
+    /// Takes the edge's counts since the last call of this method.
+    pub(crate) fn count(&mut self, counts: &Counts) {
+        let tally = Tally::of((self.trouble.kind, self.usual_p95), counts);
+        self.good_in_a_row = if tally.bad > 0.0 { 0.0 } else { self.good_in_a_row + tally.calls };
     }
 
-    /// Whether the outage is over: the calls are as good as before it, or there have been none for two minutes.
-    pub fn is_over(&self, recent: Recent<'_>, baseline: Baseline, now: u64) -> bool {
-        let Trouble { kind, share, .. } = self.trouble;
-        let learned = baseline.usual.filter(|_| self.may_become_usual(now));
-        let usual = learned.unwrap_or(self.trouble.usual).min(0.5);
-        let usual_p95 = baseline.usual_p95.filter(|_| self.may_become_usual(now)).or(self.usual_p95);
-        let steps = tallies_of_recovery((kind, usual_p95), recent, now);
+    /// Returns the number of good calls that show the end of the outage. `None` while the calls are worse than before it, or too few.
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a sum of counts")]
+    pub fn proof_of_end(&self, recent: Recent<'_>, now: u64) -> Option<u64> {
+        let Trouble { kind, share, usual, .. } = self.trouble;
+        let steps = tallies_of_recovery((kind, self.usual_p95), recent, now);
         // Look at the calls of the last `RECOVERED_SECONDS`, and go further back if there are too few. A total outage needs fewer good
         // calls to show its end than a partial one.
         let mut calls = 0.0;
@@ -246,7 +249,10 @@ impl Outage {
             calls += step.calls;
             is_needed
         });
-        Tally::sum(newest).share() <= usual + RECOVERED_RISE
+        let newest = Tally::sum(newest);
+        let calls = newest.calls.max(self.good_in_a_row);
+        let is_enough = calls * share >= EXPECTED_BAD && steps.first()?.0 + RECOVERED_SECONDS <= now;
+        (is_enough && newest.share() <= usual + RECOVERED_RISE).then_some((calls - newest.bad) as u64)
     }
 }
 
@@ -304,7 +310,7 @@ mod tests {
                 total: &total,
             };
             let next = match outage {
-                Some(outage) => Some(outage).filter(|outage| !outage.is_over(recent, baseline, now)),
+                Some(outage) => Some(outage).filter(|outage| outage.proof_of_end(recent, now).is_none()),
                 None => Outage::begin(kind, recent, baseline, now),
             };
             changes.extend((next.is_some() != outage.is_some()).then_some(second));

@@ -9,6 +9,8 @@
 //! ursa_calls.http.call.FLAGS GRPC_STATUS STATUS CLUSTER LISTENER
 //! ursa_calls.tcp.call.FLAGS CLOSE_REASON CLUSTER LISTENER[.answer.ANSWER]
 //! ursa_failures.calls.at.CLUSTER HOST
+//! ursa_calls.opened.at.INBOUND
+//! ursa_calls.time.at.INBOUND
 //! ```
 //! A field without a value is empty. The exception is `FLAGS`, which is `-` if no flag is set. Source: Envoy,
 //! `extensions/access_loggers/stats/v3/stats.proto`, and `%RESPONSE_FLAGS%` in its page "Substitution formatter".
@@ -22,6 +24,14 @@ use crate::reason::Reason;
 pub const FEATURE: &str = "feature-call-outcomes";
 /// The name that stands for all addresses outside of the mesh, as a listener and as a called service.
 pub const PASSTHROUGH: &str = "passthrough";
+/// The feature flag with which a sidecar announces that it reports the calls of callers without a sidecar.
+pub const OUTSIDE_FEATURE: &str = "feature-outside-callers";
+/// The name prefix of inbounds. An inbound counts only its callers without a sidecar, because the others count their own calls.
+pub const INBOUND: &str = "self_inbound_dp_";
+/// The counter of the TCP connections that have begun at an inbound.
+pub const OPENED: &str = "opened";
+/// The histogram of the durations of an inbound's requests.
+pub const TIME: &str = "time";
 /// The listener name that a gateway's counters use, because its listeners belong to no single service.
 pub const ABSENT: &str = "-";
 
@@ -75,8 +85,10 @@ pub enum Outcome {
 /// The meaning of one counter's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counter<'a> {
-    /// The KRI of the called port, or [`PASSTHROUGH`].
+    /// The KRI of the called port, [`PASSTHROUGH`], or the name of an inbound.
     pub called: &'a str,
+    /// The cluster to which Envoy has sent the call, if any.
+    pub cluster: &'a str,
     pub outcome: Outcome,
 }
 
@@ -88,13 +100,13 @@ impl<'a> Counter<'a> {
             // For an instance in another zone, `host` is an SNI, and its first label is the instance's id.
             let host = if host.contains(':') { host } else { host.split('.').next()? };
             let outcome = Outcome::SuspectInstance(host.to_owned());
-            return (is_service(called) && !host.is_empty()).then_some(Self { called, outcome });
+            return (is_service(called) && !host.is_empty()).then_some(Self { called, cluster: called, outcome });
         }
         let (protocol, tag) = name.strip_prefix(CALLS.0)?.split_once(".call.")?;
         let fields: Vec<&str> = tag.split(' ').collect();
         let (outcome, cluster, listener) = match (protocol, &fields[..]) {
             (".http", [flags, grpc, status, cluster, listener]) => {
-                let is_routed = is_service(cluster) || (*listener == PASSTHROUGH && !cluster.is_empty());
+                let is_routed = is_routed(cluster, listener);
                 (
                     of_request(flags, grpc.parse().ok(), status.parse().unwrap_or(0), is_routed),
                     *cluster,
@@ -109,12 +121,22 @@ impl<'a> Counter<'a> {
             _ => return None,
         };
         let called = if is_service(cluster) { cluster } else { listener };
-        (called != ABSENT).then_some(Self { called, outcome })
+        (called != ABSENT).then_some(Self { called, cluster, outcome })
     }
 }
 
 pub(crate) fn is_service(cluster: &str) -> bool {
     cluster.starts_with("kri_")
+}
+
+/// Whether a request had a destination. Otherwise Envoy itself has answered it.
+pub(crate) fn is_routed(cluster: &str, listener: &str) -> bool {
+    is_service(cluster) || listener.starts_with(INBOUND) || (listener == PASSTHROUGH && !cluster.is_empty())
+}
+
+/// Returns the inbound in the name of a statistic, if that statistic is `wanted`: [`OPENED`] or [`TIME`].
+pub fn inbound_of<'a>(name: &'a str, wanted: &str) -> Option<&'a str> {
+    name.strip_prefix(CALLS.0)?.strip_prefix('.')?.strip_prefix(wanted)?.strip_prefix(".at.")
 }
 
 pub(crate) fn has(flags: &str, wanted: &[&str]) -> bool {

@@ -1,6 +1,6 @@
 //! Connections to addresses outside of the mesh, by host.
 //!
-//! They are a detail of a workload's one edge to `passthrough`, so a crawler cannot fill the zone's edges, alarms or metrics.
+//! They are a detail of a workload's one edge to `passthrough`, so a crawler cannot fill the zone's edges or metrics.
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -54,6 +54,13 @@ pub fn is_hostname(name: &str) -> bool {
         (1..=63).contains(&label.len()) && label.bytes().all(is_allowed) && !label.starts_with('-')
     };
     name.len() <= 253 && name.split('.').all(is_label)
+}
+
+/// Returns the host and port of the Envoy cluster that a MeshPassthrough has for HTTP requests, or `None` for another cluster.
+pub fn host_of_cluster(cluster: &str) -> Option<String> {
+    let (protocol, rest) = cluster.strip_prefix("meshpassthrough_")?.split_once('_')?;
+    let (host, port) = rest.rsplit_once('_')?;
+    ["http", "http2", "grpc"].contains(&protocol).then(|| format!("{host}:{port}"))
 }
 
 impl Host {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::counts::{Counts, Tries};
 use crate::edge::{Callee, Caller, Edge};
 use crate::ledger::{Flow, RECENT, Window};
+use crate::outcome::PASSTHROUGH;
 use crate::outside::Host;
 use crate::reason::{self, ReasonCount};
 
@@ -49,6 +50,9 @@ pub struct Query {
     /// The ServiceAccounts of callers, which `service` and `from` match too. Each control plane fills them in for itself.
     #[serde(skip)]
     pub accounts: std::sync::Arc<BTreeMap<crate::Caller, String>>,
+    /// With `alarms`, `mesh` and `to`: first ends the alarms of that service, and takes its present calls as usual.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accept: bool,
 }
 
 impl Default for Query {
@@ -65,6 +69,7 @@ impl Default for Query {
             alarms: false,
             exact: false,
             accounts: Default::default(),
+            accept: false,
         }
     }
 }
@@ -93,7 +98,7 @@ impl Query {
         let account = self.accounts.get(from).unwrap_or(&from.workload);
         is(&self.mesh, [mesh, mesh])
             && is(&self.zone, [&from.zone, &to.zone])
-            && (is(&self.service, [&from.workload, &to.name]) || self.service.as_ref() == Some(account))
+            && (is(&self.service, [&from.workload, &to.name]) || self.service.as_ref().is_some_and(|name| name == account || to.is_host() && name == PASSTHROUGH))
             && is(&self.from, [&from.workload, account])
             && self.to.as_deref().is_none_or(is_callee)
     }
@@ -167,6 +172,15 @@ pub struct EdgeFigures {
     /// The called hosts, if the edge leads to `passthrough`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<Host>,
+}
+
+/// The response to a request that accepts the calls to a service as usual.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct AcceptedCalls {
+    /// The zones that have ended their alarms about the service.
+    pub zones: Vec<String>,
+    pub missing: Vec<Missing>,
 }
 
 /// The calls to a service from all callers.

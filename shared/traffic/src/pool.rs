@@ -5,7 +5,8 @@
 //!
 //! - **The caller gives up**: it replaces all its connections again and again, and gets only greetings. Only the new connections show
 //!   that, because Envoy keeps an abandoned one half open until the service closes it too.
-//! - **The pool stalls**: the caller keeps sending, and nothing comes back.
+//! - **The pool stalls**: nothing comes back, although the kernel says that the caller spoke last on each connection. On a single
+//!   connection that could be one long query, so there the caller must keep sending.
 //!
 //! One long query sends once, and an idle pool sends nothing, so neither is a sign.
 use crate::counts::Counts;
@@ -15,6 +16,8 @@ use crate::reason::Reason;
 const POOL_READINGS: u32 = 3;
 /// Number of readings with unanswered bytes that show a stall.
 const STALL_READINGS: u32 = 4;
+/// Number of readings between two looks at the sockets of a healthy pool.
+const SAMPLE_READINGS: u32 = 30;
 /// Maximum size of a greeting, with a chain of TLS certificates, in bytes.
 const MAX_GREETING: f64 = 16_384.0;
 /// The longest timeout of a caller that is recognised, in seconds. Pools renew their connections after longer times.
@@ -71,6 +74,13 @@ pub struct Pool {
     /// The new connections and the seconds of the healthy past, which fades. A pool with a short maximum lifetime always replaces some.
     renewals: (f64, f64),
     churn: Option<Churn>,
+    /// Readings without an answer. `None` unless the pool had answers in each reading until then.
+    silent: Option<u32>,
+    /// The moving share of the connections on which the service spoke last, while the pool was healthy. It is low for consumers that
+    /// wait for work or acknowledge messages.
+    resting: Option<f64>,
+    /// Whether the caller waits on all connections. `None` if the sockets were not read since the caller last sent.
+    is_waiting: Option<bool>,
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts of seconds are far below 2^52")]
@@ -88,6 +98,14 @@ impl Pool {
             received_rate: number(counts.received_bytes) / seconds,
         };
         let is_answered = counts.received_bytes > 0 && counts.connections == 0 && reading.open > 0;
+        self.silent = match counts.received_bytes == 0 && reading.open > 0 {
+            true if self.answered_in_a_row >= POOL_READINGS => Some(1),
+            true => self.silent.map(|readings| readings.saturating_add(1)),
+            false => None,
+        };
+        if self.silent.is_none() || counts.sent_bytes > 0 {
+            self.is_waiting = None;
+        }
         self.answered_in_a_row = if is_answered { self.answered_in_a_row.saturating_add(1) } else { 0 };
         if self.answered_in_a_row >= POOL_READINGS {
             let before = self.usual.unwrap_or(now);
@@ -104,7 +122,7 @@ impl Pool {
                 0.99 * past + harmless.seconds + seconds,
             );
         }
-        if self.is_stalled(now) {
+        if self.is_stalled(now) || self.is_waiting == Some(true) {
             counts.add_reason(Reason::Stalled, 1);
         }
         // Connections without a greeting fail by their own outcome.
@@ -112,6 +130,24 @@ impl Pool {
             let replaced = counts.connections.saturating_sub(counts.connect_failures);
             counts.add_reason(Reason::Abandoned, replaced);
             counts.connect_failures += replaced;
+        }
+    }
+
+    /// Whether the test needs [`Pool::take_sockets`] before the next reading.
+    pub fn needs_sockets(&self) -> bool {
+        match self.silent {
+            Some(readings) => readings >= 2 && self.is_waiting.is_none() && self.resting.is_some_and(|share| share >= 0.25),
+            None => (POOL_READINGS..2 * POOL_READINGS).contains(&(self.answered_in_a_row % SAMPLE_READINGS)),
+        }
+    }
+
+    /// Takes the number of the caller's connections, and of those on which it spoke last.
+    pub fn take_sockets(&mut self, open: u32, waiting: u32) {
+        if self.silent.is_some() {
+            self.is_waiting = Some(waiting >= 2 && waiting == open);
+        } else if open > 0 {
+            let share = 1.0 - f64::from(waiting) / f64::from(open);
+            self.resting = Some(0.7 * self.resting.unwrap_or(share) + 0.3 * share);
         }
     }
 
@@ -219,6 +255,29 @@ mod tests {
             "a timeout of 30 s"
         );
         assert_eq!(failures(busy, |_| [10, 0, 0, 40, 0]), from(3, Reason::Stalled));
+    }
+
+    #[test]
+    fn a_silent_pool_stalls_if_the_caller_spoke_last_on_each_connection_and_usually_does_not() {
+        for (name, open, usually_waiting, waiting, sent, stalls) in [
+            ("locked", 4, 0, 4, 0, 8),
+            ("idle", 4, 0, 0, 0, 0),
+            ("long queries", 4, 0, 3, 0, 0),
+            ("one connection", 1, 0, 1, 0, 0),
+            ("uploads", 4, 0, 4, 9_000_000, 0),
+            ("consumers that wait for work", 4, 4, 4, 0, 0),
+        ] {
+            let (mut pool, mut sum) = (Pool::default(), Counts::default());
+            for (sent_bytes, received_bytes, waiting) in [[(80, 200, usually_waiting); 10], [(sent, 0, waiting); 10]].concat() {
+                let mut counts = Counts { sent_bytes, received_bytes, ..Counts::default() };
+                pool.judge(&mut counts, Reading { seconds: 2.0, open: open.into(), brief: 0 });
+                if pool.needs_sockets() {
+                    pool.take_sockets(open, waiting);
+                }
+                sum.add(&counts);
+            }
+            assert_eq!(sum.stalls(), stalls, "{name}");
+        }
     }
 
     #[test]

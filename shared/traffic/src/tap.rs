@@ -11,6 +11,7 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use crate::edge::Caller;
+pub use crate::edge::names;
 use crate::outcome::PASSTHROUGH;
 
 pub mod top;
@@ -40,17 +41,17 @@ pub struct Request {
     pub failed: bool,
     /// Maximum number of calls of each result in the answer.
     pub limit: usize,
-}
-
-/// Whether `text` is `name` or `name.namespace`.
-pub fn names(text: &str, name: &str, namespace: &str) -> bool {
-    let rest = text.strip_prefix(name);
-    rest.is_some_and(|rest| rest.is_empty() || (!namespace.is_empty() && rest.strip_prefix('.') == Some(namespace)))
+    /// If set, a sidecar shows the calls that callers without a sidecar make at these inbounds, and none of its own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub inbounds: Vec<String>,
 }
 
 impl Request {
     /// Whether an Envoy cluster or listener of this name belongs to the tapped service.
     pub fn wants_destination(&self, destination: &str) -> bool {
+        if !self.inbounds.is_empty() {
+            return self.inbounds.iter().any(|inbound| inbound == destination);
+        }
         let mut parts = destination.split('_');
         match (parts.next(), parts.nth(3), parts.next()) {
             (Some("kri"), Some(namespace), Some(name)) => names(&self.service, name, namespace),
@@ -83,7 +84,7 @@ pub struct Call {
     pub start_ms: u64,
     pub duration_ms: u64,
     pub from: Caller,
-    /// The name of the calling proxy.
+    /// The name of the calling proxy, or the address of a caller without one.
     pub proxy: String,
     /// The KRI of the port that the caller's routes chose.
     pub service: String,

@@ -245,7 +245,8 @@ impl Services {
     /// addresses another zone, because a drain cannot redirect such calls.
     pub(super) fn index_of(&self, edge: &Edge) -> Option<usize> {
         let index = self.called_as.get(&(edge.mesh.clone(), edge.to.without_port())).copied();
-        index.filter(|_| edge.to.zone.is_empty() || edge.to.zone == edge.from.zone)
+        // A drain cannot move the calls of a caller without a sidecar.
+        index.filter(|_| !edge.from.is_outside() && (edge.to.zone.is_empty() || edge.to.zone == edge.from.zone))
     }
 }
 

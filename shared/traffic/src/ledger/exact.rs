@@ -106,12 +106,14 @@ impl Ledger {
         let mut lateness: HashMap<(&str, &Caller), u64> = HashMap::new();
         for ((mesh, name), reporter) in &self.reporters {
             if reporter.expected_until > now && is_connected(mesh, name) {
-                let late = lateness.entry((mesh, &reporter.caller)).or_default();
-                *late = now.saturating_sub(reporter.at).max(*late);
+                for caller in reporter.outside.iter().chain([&reporter.caller]) {
+                    let late = lateness.entry((mesh, caller)).or_default();
+                    *late = now.saturating_sub(reporter.at).max(*late);
+                }
             }
         }
         let (open, mut flows) = (self.open(now), Vec::new());
-        for (edge, series) in self.edges.iter().filter(|(edge, _)| wanted(edge)) {
+        for (edge, series) in self.listed().filter(|(edge, _)| wanted(edge)) {
             let late = lateness.get(&(edge.mesh.as_str(), &edge.from)).copied().unwrap_or(0);
             if series.last + RECENT + late <= now {
                 continue;

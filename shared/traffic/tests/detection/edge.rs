@@ -3,7 +3,7 @@ use ursa_traffic::Counts;
 use ursa_traffic::detector::{Kind, Level, MeanShares, Step, Trouble, Watch};
 
 const NOW: u64 = 1_800_000_000;
-/// Trouble ends after this many seconds without a call.
+/// A notice ends after this many seconds without a call.
 const SILENT: u64 = 300;
 
 /// One edge, with a simulated clock.
@@ -102,19 +102,31 @@ fn a_few_calls_are_enough_to_see_the_end() {
 }
 
 #[test]
-fn trouble_ends_with_the_calls() {
+fn a_notice_ends_with_the_calls_and_an_alarm_does_not() {
     let mut calls = Calls::usual();
     calls.until(Some(Level::Notice), 100, 100);
     assert_eq!(calls.until(None, 0, 0), SILENT);
+    calls.until(Some(Level::Alarm), 100, 100);
+    assert!((0..100).all(|_| calls.step(0, 0).is_some()));
 }
 
 #[test]
-fn what_lasts_becomes_usual() {
+fn failures_never_become_usual() {
     let mut calls = Calls::usual();
     calls.until(Some(Level::Alarm), 100, 30);
-    assert!((0..300).all(|_| calls.step(100, 30).is_some()));
-    assert!((600..1800).contains(&calls.until(None, 100, 30)));
-    assert!((0..300).all(|_| calls.step(100, 30).is_none()));
+    assert!((0..2000).all(|_| calls.step(100, 30).is_some()));
+}
+
+#[test]
+fn trouble_that_began_before_a_restart_is_not_usual() {
+    let counts = |requests, status_5xx| Counts { requests, status_5xx, ..Counts::default() };
+    let level = |minutes: usize| {
+        let mut watch = Watch::default();
+        (0..minutes).for_each(|_| watch.recall(60, &counts(600, 0)));
+        (1..=18).for_each(|step| watch.count(NOW + 10 * step, 10, &counts(100, 40), &MeanShares::default()));
+        watch.troubles().next().map(|trouble| trouble.level)
+    };
+    assert_eq!((level(0), level(60)), (None, Some(Level::Alarm)));
 }
 
 #[test]

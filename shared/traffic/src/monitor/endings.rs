@@ -1,0 +1,204 @@
+//! What becomes of an alarm whose calls do not recover: its callers stop, the process restarts, or a user accepts the calls.
+//!
+//! Invariant: an alarm about failed or denied calls ends only by good calls, by a user, or after [`UNKNOWN_SECONDS`] without a call.
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{KEPT, MINUTE, Monitor};
+use crate::counts::Counts;
+use crate::deploys::Deploys;
+use crate::detector::{Kind, Level, Trouble, Watch};
+use crate::edge::{Callee, Edge};
+use crate::findings::{Acceptance, Ended};
+use crate::ledger::Ledger;
+use crate::outage::Outage;
+use crate::reason::Reason;
+use crate::verdict::{Proof, UNKNOWN_SECONDS};
+
+/// Maximum number of edges in a [`Memory`]. Those with an open alarm come first.
+const MAX_REMEMBERED: usize = 1000;
+/// Maximum number of acceptances that are reported.
+const MAX_ACCEPTED: usize = 100;
+/// Seconds for which an outage of all calls to the outside waits for an alarm that names a host.
+const HOST_LATER: u64 = 30;
+
+/// The end of an edge's alarm.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct End {
+    pub(super) at: u64,
+    /// The usual share of bad calls before the alarm.
+    pub(super) usual: f64,
+    pub(super) proof: Option<Proof>,
+}
+
+/// The newest calls of a degraded edge.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct LastCalls {
+    pub(super) at: u64,
+    /// The counts of the minute before `at`.
+    pub(super) counts: Counts,
+}
+
+impl LastCalls {
+    pub(super) fn is_quiet(&self, now: u64) -> bool {
+        self.at + MINUTE < now
+    }
+}
+
+/// The open and recent alarms with their baselines. A zone stores them, because it would learn their failures as usual after a restart.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Memory {
+    edges: Vec<RememberedEdge>,
+    accepted: Vec<Acceptance>,
+    deploys: Deploys,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct RememberedEdge {
+    edge: Edge,
+    watch: Watch,
+    outages: Vec<Outage>,
+    ends: Vec<(Kind, End)>,
+    last_calls: Option<LastCalls>,
+}
+
+impl Monitor {
+    /// Returns what must survive a restart. `None` if there was no trouble in the last hour.
+    pub fn memory(&self) -> Option<Memory> {
+        let ended = self.ends.keys().map(|(edge, _)| edge);
+        let ended: HashSet<_> = ended.filter(|edge| !self.last_calls.contains_key(*edge)).collect();
+        let remember = |edge: &Arc<Edge>| {
+            let end = |kind| Some((kind, *self.ends.get(&(edge.clone(), kind))?));
+            Some(RememberedEdge {
+                edge: Edge::clone(edge),
+                watch: self.watches.get(edge)?.clone(),
+                outages: self.outages.get(edge).cloned().unwrap_or_default(),
+                ends: [Kind::Failed, Kind::Refused, Kind::Slow].into_iter().filter_map(end).collect(),
+                last_calls: self.last_calls.get(edge).cloned(),
+            })
+        };
+        let edges = Vec::from_iter(self.last_calls.keys().chain(ended).filter_map(remember).take(MAX_REMEMBERED));
+        (!edges.is_empty()).then(|| Memory { edges, accepted: self.accepted.clone(), deploys: self.deploys.clone() })
+    }
+
+    /// Takes over the alarms of an earlier process. Their baselines replace those from [`Monitor::recall`].
+    pub fn restore(&mut self, now: u64, ledger: &mut Ledger, memory: Memory) {
+        (self.accepted, self.deploys) = (memory.accepted, memory.deploys);
+        for one in memory.edges {
+            let edge = Arc::new(one.edge);
+            ledger.recall(now, edge.clone());
+            self.ends.extend(one.ends.into_iter().map(|(kind, end)| ((edge.clone(), kind), end)));
+            self.last_calls.extend(one.last_calls.map(|last| (edge.clone(), last)));
+            if !one.outages.is_empty() {
+                self.outages.insert(edge.clone(), one.outages);
+            }
+            self.watches.insert(edge, one.watch);
+        }
+    }
+
+    /// Ends the alarms of a service, and takes its calls of the last minute as usual.
+    pub fn accept(&mut self, acceptance: Acceptance) {
+        let own = self.last_calls.keys().filter(|edge| acceptance.covers(&edge.mesh, &edge.to));
+        for edge in Vec::from_iter(own.cloned()) {
+            self.learn_as_usual(acceptance.at, &edge, Some(Proof::Accepted));
+        }
+        self.accepted.insert(0, acceptance);
+        self.accepted.truncate(MAX_ACCEPTED);
+    }
+
+    fn learn_as_usual(&mut self, now: u64, edge: &Arc<Edge>, proof: Option<Proof>) {
+        for trouble in self.troubles_of(edge) {
+            self.end(now, edge, &trouble, proof);
+        }
+        if let Some(last) = self.last_calls.remove(edge).filter(|last| !last.is_quiet(now)) {
+            self.watches.insert(edge.clone(), Watch::used_to(&last.counts));
+        }
+    }
+
+    fn troubles_of(&self, edge: &Edge) -> Vec<Trouble> {
+        self.watches.get(edge).map(|watch| self.troubles(edge, watch)).unwrap_or_default()
+    }
+
+    fn end(&mut self, at: u64, edge: &Arc<Edge>, trouble: &Trouble, proof: Option<Proof>) {
+        let Trouble { kind, usual, .. } = *trouble;
+        self.discard(edge, kind);
+        self.ends.insert((edge.clone(), kind), End { at, usual, proof });
+    }
+
+    fn discard(&mut self, edge: &Arc<Edge>, kind: Kind) {
+        let mut outages = self.outages.remove(edge).unwrap_or_default();
+        outages.retain(|outage| outage.trouble.kind != kind);
+        if !outages.is_empty() {
+            self.outages.insert(edge.clone(), outages);
+        }
+        if let Some(watch) = self.watches.get_mut(edge) {
+            watch.forget_newest(kind);
+        }
+    }
+
+    /// Records the newest calls of the degraded edges, and ends the troubles that need no good call of their own.
+    pub(super) fn follow_callers(&mut self, now: u64, ledger: &Ledger) {
+        let noticed = self.watches.iter().filter(|(_, watch)| watch.troubles().next().is_some());
+        let degraded: HashSet<Arc<Edge>> = noticed.map(|(edge, _)| edge).chain(self.outages.keys()).cloned().collect();
+        self.last_calls.retain(|edge, _| degraded.contains(edge));
+        if degraded.is_empty() {
+            return;
+        }
+        let mut recovered = Vec::from_iter(self.ends.iter().filter(|(_, end)| matches!(end.proof, Some(Proof::Calls(_)))));
+        recovered.sort_by_key(|(_, end)| end.at);
+        let port = |edge: &Edge, kind: Kind| (edge.mesh.clone(), edge.to.clone(), kind);
+        let recovered: HashMap<_, End> = recovered.into_iter().map(|((edge, kind), end)| (port(edge, *kind), *end)).collect();
+        for edge in degraded {
+            let troubles = self.troubles_of(&edge);
+            let last = self.last_calls.entry(edge.clone()).or_default();
+            let newest = ledger.recent(&edge).and_then(|recent| recent.steps.iter().rfind(|step| step.counts.has_news()));
+            if let Some(at) = newest.map(|step| step.begin).filter(|at| *at > last.at) {
+                let since = troubles.iter().map(|trouble| trouble.since).min().unwrap_or(0);
+                (last.at, last.counts) = (at, ledger.counts(&edge, at, at.saturating_sub(since).min(MINUTE)));
+            }
+            let (last_at, is_quiet, has_denials) = (last.at, last.is_quiet(now), last.counts.has_denials());
+            for trouble in troubles.iter().filter(|trouble| trouble.level == Level::Alarm) {
+                // Answers such as 404 are only a notice.
+                let is_harmless = trouble.kind == Kind::Refused && !has_denials;
+                // Another caller's recovery speaks for one that has stopped, except for denials, which differ between callers.
+                let by_others = recovered.get(&port(&edge, trouble.kind));
+                match by_others.filter(|end| is_quiet && end.at > last_at && trouble.kind != Kind::Refused) {
+                    Some(end) => self.end(now, &edge, trouble, end.proof),
+                    None if last_at + UNKNOWN_SECONDS <= now || (is_harmless && is_quiet) => self.end(now, &edge, trouble, None),
+                    None if is_harmless && troubles.len() == 1 && trouble.since + KEPT <= now => self.learn_as_usual(now, &edge, None),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    /// Drops the trouble of a caller's sum of outside calls, if one host has an alarm for the same failures or is about to get one.
+    pub(super) fn leave_to_hosts(&mut self, now: u64, ledger: &Ledger) {
+        for (host, _) in ledger.with_bad_calls(now).filter(|(edge, _)| edge.to.is_host()) {
+            let sum = Arc::new(Edge { to: Callee::passthrough(), ..Edge::clone(host) });
+            let (own, all) = (ledger.counts(host, now, MINUTE), ledger.counts(&sum, now, MINUTE));
+            // Blocked calls stay with the sum, whose alarm names the MeshPassthrough that has changed.
+            if own.failed() + own.refused() == 0 || all.calls_with(|reason| reason == Reason::NoRoute) > own.failed() {
+                continue;
+            }
+            let of_host = self.troubles_of(host);
+            for trouble in of_host.iter().filter(|trouble| trouble.level == Level::Alarm) {
+                self.end(now, &sum, trouble, None);
+            }
+            for trouble in self.troubles_of(&sum).iter().filter(|trouble| now < trouble.since + HOST_LATER) {
+                self.discard(&sum, trouble.kind);
+            }
+        }
+    }
+
+    /// Returns the newest end of each kind for each service.
+    pub(super) fn ended(&self, wanted: impl Fn(&Edge) -> bool) -> Vec<Ended> {
+        let mut ends = Vec::from_iter(self.ends.iter().filter(|((edge, _), _)| wanted(edge)));
+        ends.sort_by_key(|(_, end)| end.at);
+        let newest = ends.into_iter().map(|((edge, kind), end)| ((edge.mesh.clone(), edge.to.without_port(), *kind), *end));
+        let newest = BTreeMap::from_iter(newest).into_iter();
+        newest.map(|((mesh, service, kind), End { at, proof, .. })| Ended { mesh, service, kind, at, proof }).collect()
+    }
+}
