@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ursa_traffic::Counts;
-use ursa_traffic::outcome::{self, Connections, Counter, Outcome, Outcomes, PASSTHROUGH};
+use ursa_traffic::outcome::{self, Connections, Counter, INBOUND, Outcome, Outcomes, PASSTHROUGH};
+use ursa_traffic::outside::host_of_cluster;
 use ursa_traffic::pool::BRIEF_MS;
 
 use crate::admin::{Admin, Error};
@@ -27,7 +28,7 @@ const QUESTIONS: [(&str, &str); 2] = [
     ),
     (
         "type=Histograms&histogram_buckets=detailed",
-        r"^cluster\.kri_.+\.(upstream_rq_time|upstream_cx_(connect|length)_ms)$",
+        r"^ursa_|^cluster\.kri_.+\.(upstream_rq_time|upstream_cx_(connect|length)_ms)$",
     ),
 ];
 /// The query for the number of open connections. It adds a third to the time, so it is made only if connections have opened or closed.
@@ -114,6 +115,9 @@ impl Total {
             counts.add_calls(&requests);
         } else if outcome::is_http(&self.outcomes) {
             outcome::count_requests(&mut counts, &outcomes);
+        } else if name.starts_with(INBOUND) {
+            connections.opened = counts.connections;
+            outcome::count_connections(&mut counts, &outcomes, connections);
         } else if self.outcomes.is_empty() {
             // No connection has closed with an outcome yet, so `counts` has one call per connect attempt. Remember the open connections in
             // `counted_ahead`, so that they are not counted again when they close. Add the failed connect attempts, because these may be
@@ -185,14 +189,19 @@ impl Reading {
         let is_known = self
             .totals
             .iter()
-            .all(|(name, now)| now.unclosed() == 0 || unchanged(name, now).is_some());
+            .all(|(name, now)| now.unclosed() == 0 || name.starts_with(INBOUND) || unchanged(name, now).is_some());
         for (name, now) in self.totals.iter_mut().filter(|_| is_known) {
             now.active = unchanged(name, now).map_or(0, |then| then.active);
         }
         is_known
     }
 
-    fn finish(self) -> Result<Totals, Error> {
+    fn finish(mut self) -> Result<Totals, Error> {
+        // An inbound shares its cluster with the callers of the mesh, so only its loggers count.
+        for (_, total) in self.totals.iter_mut().filter(|(name, _)| name.starts_with(INBOUND)) {
+            total.closed = outcome::ended_connections(&total.outcomes);
+            total.active = total.unclosed();
+        }
         self.unknown.map_or(Ok(self.totals), |line| Err(Error::Line { line }))
     }
 
@@ -212,15 +221,17 @@ impl Reading {
     }
 
     fn number(&mut self, name: &str, value: u64) {
-        if let Some(Counter { called, outcome }) = Counter::parse(name) {
-            let calls = self
-                .totals
-                .entry(called.to_owned())
-                .or_default()
-                .outcomes
-                .entry(outcome)
-                .or_default();
-            *calls = calls.saturating_add(value);
+        if let Some(Counter { called, cluster, outcome }) = Counter::parse(name) {
+            // A request to a host outside of the mesh also counts for that host.
+            for name in host_of_cluster(cluster).map(|_| cluster).into_iter().chain([called]) {
+                let total = self.totals.entry(name.to_owned()).or_default();
+                let calls = total.outcomes.entry(outcome.clone()).or_default();
+                *calls = calls.saturating_add(value);
+            }
+            return;
+        }
+        if let Some(inbound) = outcome::inbound_of(name, outcome::OPENED) {
+            self.totals.entry(inbound.to_owned()).or_default().counts.connections = value;
             return;
         }
         let Some((
@@ -264,7 +275,7 @@ impl Reading {
             return Some(());
         };
         // Connect time counts as latency only for clusters without HTTP requests.
-        if (metric == "upstream_rq_time") != (total.counts.requests > 0) {
+        if metric != outcome::TIME && (metric == "upstream_rq_time") != (total.counts.requests > 0) {
             return Some(());
         }
         for bucket in buckets.split(", ").filter(|bucket| !bucket.is_empty()) {
@@ -282,6 +293,9 @@ impl Reading {
 
 /// The cluster that a metric belongs to, and the metric's own name.
 fn find<'a, 'b>(totals: &'a mut Totals, name: &'b str) -> Option<(&'a mut Total, &'b str)> {
+    if let Some(inbound) = outcome::inbound_of(name, outcome::TIME) {
+        return Some((totals.get_mut(inbound)?, outcome::TIME));
+    }
     let (cluster, metric) = name.strip_prefix("cluster.")?.rsplit_once('.')?;
     let cluster = cluster.strip_suffix(".ssl").unwrap_or(cluster);
     let is_repeated = REPEATED.iter().any(|suffix| cluster.ends_with(suffix));
@@ -402,6 +416,15 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
         let (first, mut same) = (first.finish().unwrap(), reading(85, 59));
         assert!(same.keep_open_connections(&first) && !reading(85, 61).keep_open_connections(&first));
         assert_eq!([first["kri_a"].open(), same.totals["kri_a"].open()], [2, 2]);
+    }
+
+    #[test]
+    fn a_request_to_the_outside_also_counts_for_its_host() {
+        let host = "meshpassthrough_http_api.example.com_80";
+        let totals = parse(&format!("ursa_calls.http.call.-  500 {host} passthrough: 3"));
+        let failed = totals.into_iter().map(|(name, mut total)| (total.since(&Total::default(), &name).failed(), name));
+        assert_eq!(Vec::from_iter(failed), [host, PASSTHROUGH].map(|name| (3, name.to_owned())));
+        assert_eq!(host_of_cluster(host).unwrap(), "api.example.com:80");
     }
 
     #[test]

@@ -87,6 +87,12 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     guard::protect(builder, &section, Entrance::Inbound(inbound), &mut made);
     let tls_inspector = made.is_open || asks_for_sni(&made);
     let routes = made.take_routes();
+    // Without mutual TLS, an inbound cannot tell callers without a sidecar from those that count their own calls.
+    let counts_outside = builder.counts_outside && made.chain.tls.is_some();
+    let mut chains = chains(made.chain, made.is_open);
+    if let (true, [_, plain @ ..]) = (counts_outside, &mut chains[..]) {
+        builder.count_calls(&name, plain);
+    }
     let listener = Listener {
         socket,
         source: if builder.redirected.inbound.is_some() {
@@ -102,7 +108,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
         first_bytes: None,
         pipe: None,
         public: None,
-        chains: chains(made.chain, made.is_open),
+        chains,
         tags: tags(dataplane, &name),
     };
     if !builder.listen(&name, listener) {

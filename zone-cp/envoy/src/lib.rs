@@ -181,6 +181,7 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
         lacks_route_filters: stream.is_some_and(|stream| stream.lacks_route_filters),
         counts_outcomes: stream.is_some_and(|stream| stream.counts_outcomes),
         has_call_log: stream.is_some_and(|stream| stream.has_call_log),
+        counts_outside: stream.is_some_and(|stream| stream.counts_outside),
         has_ipv6: stream.is_some_and(|stream| stream.has_ipv6),
         demand,
         redirected,
@@ -250,6 +251,8 @@ struct Builder<'a> {
     counts_outcomes: bool,
     /// Whether the sidecar process reads a log of the calls.
     has_call_log: bool,
+    /// Whether the sidecar reports the calls of callers without a sidecar.
+    counts_outside: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     delays_tcp_routes: bool,
     /// Whether the proxy's Envoy is too old to run HTTP filters that a route configuration brings.

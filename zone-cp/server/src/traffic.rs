@@ -17,9 +17,9 @@ use metrics::Calls;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
-use tracing::{info, warn};
 use ursa_model::{Kind, Kri, Resource, Timestamp, ZoneName, kind::dataplane::Dataplane, labels};
 use ursa_policy::Parsed;
+use tracing::{debug, info, warn};
 use ursa_runtime::{CancellationToken, error::Chain, heartbeat, lease::within};
 use ursa_state::GlobalRevision;
 use ursa_state::events::{Recorder, Subject};
@@ -29,10 +29,12 @@ use ursa_traffic::{
     alarms::{self, Alarm, Key},
     cause::Revision,
     detector::Watch,
+    findings::Acceptance,
     history::Tier,
     ledger::{Flow, MAX_EDGES, Source},
     monitor::{self, MINUTE, Monitor, Touch},
     outage,
+    outside::host_of_cluster,
     picture::Missing,
 };
 use ursa_zone_world::{proxy::ProxyId, world::World};
@@ -45,15 +47,19 @@ use crate::connections::{Connected, Connection};
 
 mod alarm_events;
 mod archive;
+mod instances;
 mod metrics;
 mod otlp;
 mod settings;
 
+pub(crate) use instances::served_ports;
 pub use otlp::Exporter;
 pub use settings::Settings;
 
 /// Seconds of history from which alarms learn their baseline at startup.
 const RECALLED: u64 = 70 * 60;
+/// How long a question about alarms waits for the history at startup.
+const RECALLING: Duration = Duration::from_secs(1);
 /// Interval at which the task that saves call counts to disk checks whether another minute has ended.
 const SAVE: Duration = Duration::from_secs(5);
 /// Timeout for reading the traffic history for a query. The global control plane waits one second longer for the response.
@@ -72,6 +78,8 @@ pub struct Traffic {
     is_enabled: bool,
     /// Set at shutdown, before the remaining call counts are saved. Traffic reports are then rejected, because their counts would be lost.
     is_closed: Arc<AtomicBool>,
+    /// Whether the baselines and alarms of the previous process have been read.
+    has_recalled: watch::Sender<bool>,
 }
 
 fn seconds() -> u64 {
@@ -160,6 +168,7 @@ impl Traffic {
         let ledger: Arc<Mutex<Ledger>> = Arc::default();
         Self {
             zone,
+            has_recalled: watch::Sender::new(local.is_none()),
             archive: Arc::new(Archive::new(ledger.clone(), local, settings.max_bytes, seconds())),
             ledger,
             lookout: Arc::default(),
@@ -192,14 +201,14 @@ impl Traffic {
     ///
     /// Returns `None` if the proxy has no configuration yet or the control plane is stopping. The
     /// proxy must then send the report again.
-    pub fn take(&self, dataplane: &Resource, identity: Option<String>, connection: &Connection, report: &Report) -> Option<usize> {
+    pub fn take(&self, world: &World, proxy: &ProxyId, dataplane: &Resource, connection: &Connection, report: &Report) -> Option<usize> {
         let served = connection.served()?;
         let source = Source {
             caller: self.caller(dataplane),
             account: Some(dataplane.workload())
                 .filter(|account| *account != dataplane.reported_workload())
                 .map(str::to_owned),
-            identity,
+            identity: world.spiffe_id(proxy),
             has_outcomes: connection.new.counts_outcomes,
         };
         // Check listeners too. A port whose routes all lack a backend has a listener but no cluster.
@@ -208,7 +217,14 @@ impl Traffic {
                 .iter()
                 .any(|kind| served.of(*kind).contains_key(name))
         };
-        let called = |name: &str| is_served(name).then(|| service(name, &report.mesh))?;
+        let has_inbounds = report.clusters.iter().any(|cluster| cluster.name.starts_with(names::INBOUND));
+        let mesh = world.mesh(&report.mesh).filter(|_| has_inbounds);
+        let ports = mesh.and_then(|mesh| Some(served_ports(mesh, mesh.dataplanes.get(&proxy.name)?)));
+        let called = |name: &str| match ports.iter().flatten().find(|(inbound, _)| inbound == name) {
+            Some((_, port)) => service(&port.to_string(), &report.mesh),
+            None if is_served(name) => service(name, &report.mesh).or_else(|| host_of_cluster(name).map(Callee::host)),
+            None => None,
+        };
         let mut ledger = self.ledger.lock();
         // Check `is_closed` while holding the ledger's lock. At shutdown, the flag is set before the remaining counts are taken from the
         // ledger, so no accepted report is lost.
@@ -273,6 +289,14 @@ impl Traffic {
         }
         let query = &ursa_diagnosis::with_accounts(query, proxies(world).map(|proxy| &*proxy.resource));
         let window = if query.alarms {
+            // Without the stored alarms, the answer would say that all is well.
+            let has_recalled = async { self.has_recalled.subscribe().wait_for(|has| *has).await.is_ok() };
+            within(RECALLING, has_recalled).await.map_err(|_| missing("it is still reading its history".to_owned()))?;
+            if let (true, Some(mesh), Some(to)) = (query.accept, query.mesh.clone(), &query.to) {
+                let (service, at) = (to.name.clone(), seconds());
+                self.lookout.lock().accept(Acceptance { mesh, service, at });
+                self.remember().await;
+            }
             self.findings(world, query)
         } else if query.needs_history() {
             let read = within(READ, self.archive.read(query, seconds())).await;
@@ -343,6 +367,7 @@ impl Traffic {
             if std::mem::replace(&mut saved, before) == before {
                 continue;
             }
+            self.remember().await;
             let done = self.archive.save(now, before).await;
             match &done {
                 Err(error) if !has_failed => {
@@ -355,6 +380,14 @@ impl Traffic {
             if !goes_on {
                 return;
             }
+        }
+    }
+
+    /// Stores the open alarms with their baselines. The task that saves call counts warns of a disk that fails.
+    async fn remember(&self) {
+        let has_recalled = *self.has_recalled.borrow();
+        if has_recalled && let Err(error) = self.archive.remember(|| self.lookout.lock().memory()).await {
+            debug!(error = %Chain(&error), "the open alarms cannot be saved");
         }
     }
 
@@ -375,6 +408,11 @@ impl Traffic {
             self.ledger.lock().recall(now, edge.clone());
             self.lookout.lock().recall(edge, watch);
         }
+        if let Some(memory) = self.archive.memory().await {
+            let mut ledger = self.ledger.lock();
+            self.lookout.lock().restore(now, &mut ledger, memory);
+        }
+        self.has_recalled.send_replace(true);
     }
 
     /// Checks for alarms and records them as events, until cancelled.
@@ -387,10 +425,23 @@ impl Traffic {
     ) {
         cancel.run_until_cancelled(self.recall()).await;
         let mut ticker = heartbeat::every(Duration::from_secs(outage::STEP), &cancel);
-        let mut told: BTreeMap<Key, Alarm> = BTreeMap::new();
+        let mut world = worlds.borrow().clone();
+        let examined = |window: &Window, told: &BTreeMap<Key, Alarm>| {
+            let view = views.borrow().clone();
+            alarm_events::examined(alarms::of(std::slice::from_ref(window)), told, &view, self.zone.as_str())
+        };
+        // The previous process has recorded the start of the stored alarms.
+        let stored = examined(&self.findings(&world, &Query::default()), &BTreeMap::new());
+        let mut told = BTreeMap::from_iter(stored.into_iter().filter(|alarm| alarm.certain).map(|alarm| (alarm.key(), alarm)));
         let mut ticks = (0..monitor::STEP / outage::STEP).cycle();
         while ticker.tick().await {
             let (now, is_step) = (seconds(), ticks.next() == Some(0));
+            let before = std::mem::replace(&mut world, worlds.borrow().clone());
+            if !Arc::ptr_eq(&before, &world) {
+                for step in instances::steps(&before, &world, now, |proxy| self.caller(proxy)) {
+                    self.lookout.lock().deploys.add(step);
+                }
+            }
             let counted = is_step.then(|| {
                 let mut ledger = self.ledger.lock();
                 ledger.forget(now);
@@ -407,11 +458,14 @@ impl Traffic {
             if !is_due {
                 continue;
             }
-            let world = worlds.borrow().clone();
-            let alarms = alarms::of(&[self.findings(&world, &Query::default())]);
-            let view = views.borrow().clone();
-            let alarms = alarm_events::examined(alarms, &told, &view, self.zone.as_str());
-            for report in alarm_events::news(&mut told, alarms, self.zone.as_str(), |alarm| subject(&world, alarm)) {
+            let window = self.findings(&world, &Query::default());
+            let alarms = examined(&window, &told);
+            alarm_events::forget_unproven(&mut told, &alarms, &window);
+            let news = alarm_events::news(&mut told, alarms, self.zone.as_str(), |alarm| subject(&world, alarm));
+            if !news.is_empty() {
+                self.remember().await;
+            }
+            for report in news {
                 events.record(report);
             }
         }
@@ -444,6 +498,7 @@ mod tests {
         assert_eq!(callee.kind, "MeshService");
         assert_eq!(service("kri_msvc_default_west_shop_payments_http", "other"), None);
         assert_eq!(service("kri_mt_default_west_shop_payments_http", "default"), None);
+        assert_eq!(names::INBOUND, ursa_traffic::outcome::INBOUND);
         assert_eq!(service("system_ads", "default"), None);
     }
 }

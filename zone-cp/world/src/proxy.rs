@@ -181,6 +181,8 @@ pub struct NewStream {
     pub counts_outcomes: bool,
     /// Whether the sidecar process reads a log of the calls, and can turn it on in its Envoy.
     pub has_call_log: bool,
+    /// Whether the sidecar reports the calls of callers without a sidecar.
+    pub counts_outside: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     pub delays_tcp_routes: bool,
     /// Whether the proxy's Envoy is too old to run HTTP filters that a route configuration brings.

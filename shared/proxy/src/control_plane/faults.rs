@@ -22,6 +22,7 @@ use ursa_runtime::{CancellationToken, heartbeat};
 
 use self::address::OwnAddress;
 use self::application::{Application, Fault};
+use super::sockets;
 use super::client::Client;
 use crate::admin::{self, Admin};
 use crate::readiness::Phase;
@@ -29,7 +30,6 @@ use crate::token::Token;
 
 mod address;
 mod application;
-mod sockets;
 
 const PATH: &str = "/faults";
 /// Name prefix of an inbound's cluster. The section name of the inbound follows.

@@ -10,6 +10,7 @@ mod exchange;
 mod faults;
 mod names;
 mod request;
+mod sockets;
 mod traffic;
 mod transparent;
 mod upgrades;

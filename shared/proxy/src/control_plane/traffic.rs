@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::warn;
+use tracing::{debug, warn};
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
 use ursa_traffic::outcome::{Outcome, PASSTHROUGH};
@@ -19,6 +19,7 @@ use ursa_traffic::report::{Cluster, MAX_INTERVAL_SECONDS, Received, Report, limi
 
 use super::client::{Client, Failure, Session, reason};
 use super::exchange::{self, Exchange};
+use super::sockets;
 use crate::admin::Admin;
 use crate::call_log::OutsideHosts;
 use crate::counters::{self, Total, Totals};
@@ -111,6 +112,26 @@ impl State {
             }
             !waits
         });
+    }
+
+    /// Tells the pools that need it on how many connections their application waits. A listener has the name of its port's cluster.
+    async fn read_sockets(&mut self, admin: &Admin) -> Result<(), crate::admin::Error> {
+        if !self.pools.values().any(Pool::needs_sockets) {
+            return Ok(());
+        }
+        let listeners = admin.get("/listeners").await?;
+        let listeners = String::from_utf8_lossy(&listeners);
+        for (name, pool) in self.pools.iter_mut().filter(|(_, pool)| pool.needs_sockets()) {
+            let own = listeners.lines().filter(|line| line.split(['@', ':']).next() == Some(name.as_str()));
+            // Both a listener's name and an IPv6 address can contain `::`.
+            let addresses = own.filter_map(|line| line.get(line.rfind("::[").or_else(|| line.rfind("::"))? + 2..)?.parse().ok());
+            let clients: std::io::Result<Vec<_>> = addresses.map(sockets::clients_of).collect();
+            let clients = clients.inspect_err(|error| debug!(%error, "the sockets of a pool cannot be read"));
+            let clients = clients.unwrap_or_default().into_iter().flatten();
+            let (open, waiting) = clients.fold((0, 0), |(open, waiting), waits| (open + 1, waiting + u32::from(waits)));
+            pool.take_sockets(open, waiting);
+        }
+        Ok(())
     }
 
     /// Builds the next report, if there is something new. The previous report must have been confirmed.
@@ -263,6 +284,9 @@ impl Exchange for Traffic {
                     Err(why) => return why,
                 },
             };
+            if let Err(error) = self.state.read_sockets(admin).await {
+                return error.into();
+            }
             let next = next
                 .clamp(INTERVAL, MAX_INTERVAL)
                 .max(read.saturating_mul(READ_TIME_FACTOR).min(MAX_INTERVAL));

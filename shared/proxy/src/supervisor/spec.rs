@@ -98,6 +98,7 @@ impl ProxySpec {
             (ON_DEMAND, !self.bind_outbounds),
             (token::FEATURE, true),
             (ursa_traffic::outcome::FEATURE, true),
+            (ursa_traffic::outcome::OUTSIDE_FEATURE, true),
             (ursa_traffic::call_log::FEATURE, self.call_log.is_some()),
         ]
         .into_iter()

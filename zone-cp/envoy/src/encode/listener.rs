@@ -396,7 +396,7 @@ pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
             .hashes_source
             .then_some(hash_policy::PolicySpecifier::SourceIp(hash_policy::SourceIp {})),
     };
-    TcpMessage {
+    let message = TcpMessage {
         stat_prefix: tcp.stat_prefix.clone(),
         cluster_specifier: Some(specifier),
         // Zero switches off Envoy's default of one hour.
@@ -431,5 +431,6 @@ pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
         on_demand: tcp.waits_for_cluster.map(on_demand::wait_for_cluster),
         max_early_data_bytes: tcp.decides_at_handshake.then(|| uint(0)),
         ..TcpMessage::default()
-    }
+    };
+    outcomes::with_starts(tcp.counted_as.as_ref().map(|counting| counting.listener.as_str()), message)
 }

@@ -4,12 +4,14 @@
 use envoy_types::{
     pb::{
         envoy::{
-            config::accesslog::v3::{AccessLog, access_log::ConfigType},
+            config::accesslog::v3::{AccessLog, AccessLogFilter, AndFilter, LogTypeFilter, access_log::ConfigType, access_log_filter::FilterSpecifier},
+ data::accesslog::v3::AccessLogType,
             extensions::{
                 access_loggers::stats::v3::{
                     Config,
-                    config::{Counter, Stat, Tag},
+                    config::{Counter, Histogram, Stat, Tag, histogram::Unit},
                 },
+ filters::network::tcp_proxy::v3::{TcpProxy, tcp_proxy::TcpAccessLogOptions},
                 matching::{
                     actions::transform_stat::v3::{
                         TransformStat,
@@ -31,7 +33,7 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_traffic::outcome::{
-    BRIEF, CALLS, CLUSTER, FAILURES, HOST, HTTP_NO_FAILURE, HTTP_RESULT, PASSTHROUGH, SILENT, TCP_BYTES, TCP_RESULT,
+    BRIEF, CALLS, CLUSTER, FAILURES, HOST, HTTP_NO_FAILURE, HTTP_RESULT, INBOUND, OPENED, PASSTHROUGH, SILENT, TCP_BYTES, TCP_RESULT, TIME,
 };
 
 use super::{
@@ -52,7 +54,31 @@ pub(super) fn of_requests(listener: &str) -> Vec<AccessLog> {
     let call = tag("call", &format!("{HTTP_RESULT} {CLUSTER} {}", escape(listener)));
     let rules = HTTP_NO_FAILURE.map(|start| (MatchPattern::Prefix(start.into()), Action::DropCounter));
     let only_failures = with_rules(tag("result", HTTP_RESULT), rules, Action::DropTag);
-    loggers(listener, logger(CALLS, "http", vec![call]), only_failures)
+    let mut calls = counting(CALLS, "http", vec![call]);
+    // The histogram of an inbound's cluster also has the callers of the mesh.
+    calls.histograms.extend(listener.starts_with(INBOUND).then(|| Histogram {
+        stat: Some(Stat { name: TIME.into(), tags: vec![tag("at", &escape(listener))] }),
+        unit: Unit::Milliseconds.into(),
+        value_format: "%DURATION%".into(),
+    }));
+    loggers(listener, pack(calls), only_failures)
+}
+
+/// Makes the TCP proxy of an inbound count each connection at its start, because a pool may close none for weeks. Its other loggers
+/// skip that event. Returns any other proxy unchanged.
+pub(super) fn with_starts(listener: Option<&str>, mut proxy: TcpProxy) -> TcpProxy {
+    let Some(inbound) = listener.filter(|listener| listener.starts_with(INBOUND)) else { return proxy };
+    let filter = |specifier| AccessLogFilter { filter_specifier: Some(specifier) };
+    let starts = |exclude| filter(FilterSpecifier::LogTypeFilter(LogTypeFilter { types: vec![AccessLogType::TcpConnectionStart.into()], exclude }));
+    for log in &mut proxy.access_log {
+        log.filter = Some(match log.filter.take() {
+            Some(own) => filter(FilterSpecifier::AndFilter(AndFilter { filters: vec![starts(true), own] })),
+            None => starts(true),
+        });
+    }
+    proxy.access_log.push(AccessLog { filter: Some(starts(false)), ..logger(CALLS, OPENED, vec![tag("at", &escape(inbound))]) });
+    proxy.access_log_options = Some(TcpAccessLogOptions { flush_access_log_on_start: true, ..TcpAccessLogOptions::default() });
+    proxy
 }
 
 /// Builds the loggers of a TCP proxy. `listener` names the destination of its calls.
@@ -71,9 +97,10 @@ pub(super) fn of_connections(listener: &str) -> Vec<AccessLog> {
 
 /// Returns the `calls` logger, plus a second logger that counts failures by instance. `filter` drops successful calls from the second
 /// logger. A passthrough listener gets only the first logger, because addresses outside of the mesh would use up the counters.
+/// So does an inbound, which has one instance.
 fn loggers(listener: &str, calls: AccessLog, filter: Tag) -> Vec<AccessLog> {
     let failures = || logger(FAILURES, "calls", vec![filter, tag("at", &format!("{CLUSTER} {HOST}"))]);
-    [calls].into_iter().chain((listener != PASSTHROUGH).then(failures)).collect()
+    [calls].into_iter().chain((listener != PASSTHROUGH && !listener.starts_with(INBOUND)).then(failures)).collect()
 }
 
 fn escape(text: &str) -> String {
@@ -82,8 +109,12 @@ fn escape(text: &str) -> String {
 
 /// Builds an access logger that increments one counter. All listeners share the logger's stats scope, so the counts survive when a listener
 /// is replaced.
-pub(super) fn logger((prefix, limit): (&str, u32), name: &str, tags: Vec<Tag>) -> AccessLog {
-    let config = Config {
+pub(super) fn logger(scope: (&str, u32), name: &str, tags: Vec<Tag>) -> AccessLog {
+    pack(counting(scope, name, tags))
+}
+
+fn counting((prefix, limit): (&str, u32), name: &str, tags: Vec<Tag>) -> Config {
+    Config {
         stats_scope: Some(Scope {
             prefix: prefix.into(),
             sharing_name: prefix.into(),
@@ -96,7 +127,10 @@ pub(super) fn logger((prefix, limit): (&str, u32), name: &str, tags: Vec<Tag>) -
             ..Counter::default()
         }],
         ..Config::default()
-    };
+    }
+}
+
+fn pack(config: Config) -> AccessLog {
     AccessLog {
         name: "envoy.access_loggers.stats".into(),
         config_type: Some(ConfigType::TypedConfig(pack_any(config))),

@@ -278,6 +278,7 @@ impl AdsServer {
             lacks_route_filters: meta.lacks_route_filters,
             has_ipv6: meta.has_ipv6,
             has_call_log: meta.has_call_log,
+            counts_outside: meta.counts_outside,
             counts_outcomes: meta.counts_outcomes && self.traffic.is_enabled(),
         };
         if self.require_token {

@@ -30,6 +30,9 @@ pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
 pub(super) const ON_DEMAND: &str = "ursa.onDemand";
 /// Node metadata key of an Envoy whose sidecar reads the [`ursa_traffic::call_log`], and whose bootstrap lets it turn that log on.
 pub(super) const CALL_LOG: &str = "ursa.callLog";
+/// Node metadata key of an Envoy that counts callers without a sidecar. It is set at the bootstrap, because an upgrade of the zone must
+/// not replace the chains of a running Envoy.
+pub(super) const COUNTS_OUTSIDE: &str = "ursa.countsOutside";
 /// Node metadata key of the proxy's memory limit, in bytes. 0 means that it is not known.
 pub(super) const MEMORY: &str = "ursa.memory";
 /// Node metadata key of the proxy's limit of open files. 0 means that it is not known.
@@ -67,6 +70,8 @@ pub struct NodeMetadata {
     pub counts_outcomes: bool,
     /// Whether the proxy's bootstrap has [`CALL_LOG`].
     pub has_call_log: bool,
+    /// Whether the sidecar reports the calls of callers without a sidecar.
+    pub counts_outside: bool,
     /// Whether the proxy's bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
     pub delays_tcp_routes: bool,
     /// Whether the proxy's Envoy is too old, or not known to be new enough, to run HTTP filters that a route configuration brings.
@@ -152,6 +157,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         files: files.map(Arc::new),
         binds_outbounds: has_feature(BINDS_OUTBOUNDS),
         counts_outcomes: has_feature(ursa_traffic::outcome::FEATURE) && version.as_ref().is_some_and(is_envoy_1_40),
+        counts_outside: text(fields, COUNTS_OUTSIDE).is_some(),
         has_call_log: text(fields, CALL_LOG).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         delays_tcp_routes: text(fields, DELAYS_TCP_ROUTES).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         lacks_route_filters: !version.as_ref().is_some_and(is_envoy_1_40),

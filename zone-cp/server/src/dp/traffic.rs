@@ -1,7 +1,7 @@
 //! `POST /traffic`: receives a proxy's call counts. This is an Ursa extension; a stock control
 //! plane answers 404. [`ursa_traffic::report`] has the format. A sidecar sends a report with its
 //! dataplane token, and the answer says when to send the next one. Invariant: a proxy can report
-//! only its own outgoing calls, to clusters in its configuration.
+//! only its own calls to clusters in its configuration, and calls to its own inbounds.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl Reports {
         }
         let connection = self.connections.now().get(proxy)?.clone();
         let world = self.worlds.borrow().clone();
-        let proxies = self.traffic.take(dataplane, world.spiffe_id(proxy), &connection, report)?;
+        let proxies = self.traffic.take(&world, proxy, dataplane, &connection, report)?;
         if let Some(chosen) = &connection.served()?.chosen {
             self.connections.note_report(&world, dataplane, chosen, report);
         }

@@ -13,6 +13,7 @@ use ursa_questions::question::EnvoyRequest;
 use ursa_runtime::lease::within;
 use ursa_traffic::{
     Caller,
+    edge::OUTSIDE,
     outcome::PASSTHROUGH,
     tap::{self, Call, MAX_CALLS, Request, ZoneCalls},
 };
@@ -20,6 +21,7 @@ use ursa_zone_world::{proxy::ProxyId, world::MeshWorld};
 use ursa_zone_xds::snapshot::XdsType;
 
 use super::Inspection;
+use crate::traffic::served_ports;
 
 /// Maximum number of proxies of a zone that one tap asks.
 const MAX_PROXIES: usize = 100;
@@ -64,6 +66,13 @@ fn destinations<'a>(mesh: &'a MeshWorld, request: &Request) -> Vec<&'a Destinati
         .collect()
 }
 
+/// Returns the inbounds of a proxy that serve the tapped service, each with the KRI of its port.
+fn inbounds(mesh: &MeshWorld, proxy: &str, request: &Request) -> BTreeMap<String, String> {
+    let served = mesh.dataplanes.get(proxy).into_iter().flat_map(|proxy| served_ports(mesh, proxy));
+    let served = served.map(|(inbound, port)| (inbound, port.to_string()));
+    served.filter(|(_, port)| request.wants_destination(port)).collect()
+}
+
 /// Returns the proxies that may call the service, and adds notes about the calls that a tap cannot show.
 fn callers<'a>(zone: &Inspection, mesh: &'a MeshWorld, request: &Request, notes: &mut Vec<String>) -> BTreeMap<Caller, Workload<'a>> {
     let ports = |destination: &'a Destination| destination.ports().iter().map(move |port| Backend { destination, port });
@@ -103,6 +112,22 @@ fn callers<'a>(zone: &Inspection, mesh: &'a MeshWorld, request: &Request, notes:
         workload.has_called = has_called;
         workload.proxies.push(&proxy.resource);
     }
+    // The service's own sidecars show the callers that have none.
+    let outside = Caller::outside(&mesh.zone);
+    if request.from == OUTSIDE || request.from.is_empty() && known.contains(&outside) {
+        let services = destinations(mesh, request).into_iter().filter_map(Destination::service);
+        let behind = services.filter_map(|service| mesh.selection.behind(service.resource.name()));
+        for proxy in behind.flat_map(|proxies| proxies.iter()).map(|proxy| &*proxy.resource) {
+            let Some(connection) = connected.get(&ProxyId::new(proxy.mesh(), proxy.name())) else { continue };
+            if connection.new.has_call_log && connection.new.counts_outside {
+                let workload = workloads.entry(outside.clone()).or_default();
+                workload.has_called = true;
+                workload.proxies.push(proxy);
+            } else {
+                too_old.insert(OUTSIDE.to_owned());
+            }
+        }
+    }
     if !too_old.is_empty() {
         let (names, zone) = (ursa_diagnosis::listed(too_old), &mesh.zone);
         notes.push(format!(
@@ -131,40 +156,48 @@ pub(super) async fn answer(zone: &Inspection, mesh: &MeshWorld, mut request: Req
     let workloads = callers(zone, mesh, &request, &mut found.notes);
     let busy: usize = workloads.values().filter(|one| one.has_called).map(|one| one.asked).sum();
     request.limit = (10 * MAX_CALLS / busy.max(1)).min(MAX_CALLS);
-    let query = serde_json::to_string(&request).unwrap_or_default();
-    let query = EnvoyRequest {
-        method: "POST".to_owned(),
-        path: format!("{}?{}", tap::ROUTE, utf8_percent_encode(&query, NON_ALPHANUMERIC)),
+    let query = |inbounds: Vec<String>| {
+        // A sidecar that also calls the service runs two taps.
+        let id = request.id ^ u64::from(!inbounds.is_empty());
+        let query = serde_json::to_string(&Request { id, inbounds, ..request.clone() }).unwrap_or_default();
+        EnvoyRequest {
+            method: "POST".to_owned(),
+            path: format!("{}?{}", tap::ROUTE, utf8_percent_encode(&query, NON_ALPHANUMERIC)),
+        }
     };
     let mut asked = Vec::new();
     for (caller, workload) in &workloads {
         for (place, proxy) in workload.proxies.iter().take(workload.asked).enumerate() {
             // Each asked proxy also stands for its share of those that are not asked.
             let weight = (workload.proxies.len() + place) / workload.asked;
-            let (id, query) = (ProxyId::new(proxy.mesh(), proxy.name()), query.clone());
+            let ports = if caller.is_outside() { inbounds(mesh, proxy.name(), &request) } else { BTreeMap::new() };
+            let (id, query) = (ProxyId::new(proxy.mesh(), proxy.name()), query(ports.keys().cloned().collect()));
             asked.push(async move {
                 (
                     caller,
                     proxy.display_name(),
                     weight as u64,
+ ports,
                     within(patience, zone.desk.ask(&id, query)).await,
                 )
             });
         }
     }
     let mut silent = BTreeSet::new();
-    for (caller, proxy, weight, answer) in futures::future::join_all(asked).await {
+    for (caller, proxy, weight, ports, answer) in futures::future::join_all(asked).await {
         let answer = answer.ok().and_then(Result::ok).filter(|bytes| bytes.len() <= MAX_ANSWER);
         let Some(calls) = answer.and_then(|bytes| serde_json::from_slice::<Vec<Call>>(&bytes).ok()) else {
             silent.insert(proxy);
             continue;
         };
         found.proxies += 1;
-        let completed = |call: Call| Call {
-            from: caller.clone(),
-            proxy: proxy.to_owned(),
-            weight: call.weight.saturating_mul(weight),
-            ..call
+        let completed = |mut call: Call| {
+            (call.from, call.proxy, call.weight) = (caller.clone(), proxy.to_owned(), call.weight.saturating_mul(weight));
+            if let Some(port) = ports.get(&call.service) {
+                call.proxy = format!("{OUTSIDE} ({})", call.instance);
+                (call.service, call.instance) = (port.clone(), format!("{proxy} in {}", mesh.zone));
+            }
+            call
         };
         found.calls.extend(calls.into_iter().take(3 * MAX_CALLS).map(completed));
     }

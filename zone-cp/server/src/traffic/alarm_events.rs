@@ -9,9 +9,11 @@ use ursa_state::{
     events::{Reason, Report, Subject},
 };
 use ursa_traffic::{
+    Window,
     alarms::{Alarm, Key},
     cause::Cause,
     detector,
+    verdict::Proof,
 };
 
 /// Removes the causes without evidence from the alarms that will get an event. `view` has this zone's resources and their history.
@@ -21,6 +23,17 @@ pub(super) fn examined(mut alarms: Vec<Alarm>, told: &BTreeMap<Key, Alarm>, view
         History { view, here, now }.examine(alarm, |_| true);
     }
     alarms
+}
+
+/// Removes the alarms from `told` that have ended without good calls, so that no event calls them well.
+pub(super) fn forget_unproven(told: &mut BTreeMap<Key, Alarm>, alarms: &[Alarm], window: &Window) {
+    let ended = window.findings.iter().flat_map(|findings| &findings.ended);
+    for end in ended.filter(|end| !matches!(end.proof, Some(Proof::Calls(_)))) {
+        let key = (end.mesh.clone(), end.service.clone(), end.kind);
+        if told.get(&key).is_some_and(|alarm| alarm.since < end.at) && alarms.iter().all(|alarm| alarm.key() != key) {
+            told.remove(&key);
+        }
+    }
 }
 
 /// Returns the events for alarms that began or ended, and updates `told`, the alarms already

@@ -12,8 +12,11 @@ use ursa_traffic::{
     Ledger, Query, Window,
     history::{self, Key, Reading, SHARDS, Sums, Tier},
     ledger::{Flow, RECENT},
+    monitor::Memory,
 };
 
+/// The key of the stored alarms among the marks of the local database.
+const ALARMS: &[u8] = b"traffic-alarms";
 /// Extra retention beyond the longest query window, in seconds. It is needed because windows are rounded up.
 const MARGIN: u64 = 3600;
 
@@ -26,6 +29,8 @@ pub(super) struct Archive {
     /// When this process began to count calls.
     pub(super) started: u64,
     rows: tokio::sync::Mutex<Rows>,
+    /// Keeps an older state of the alarms from replacing a newer one.
+    remembering: tokio::sync::Mutex<()>,
 }
 
 /// An index of the traffic history rows on disk, with their sizes.
@@ -117,6 +122,7 @@ impl Archive {
             max_bytes,
             started: now,
             rows: tokio::sync::Mutex::default(),
+            remembering: tokio::sync::Mutex::default(),
         }
     }
 
@@ -168,6 +174,25 @@ impl Archive {
             self.ledger.lock().saved(before);
         }
         local.flush().await
+    }
+
+    /// Stores the open alarms, or removes the stored ones if there are none.
+    pub(super) async fn remember(&self, memory: impl FnOnce() -> Option<Memory>) -> Result<(), Error> {
+        let Some(local) = &self.local else { return Ok(()) };
+        let (_turn, mut batch) = (self.remembering.lock().await, Batch::default());
+        match memory().and_then(|memory| serde_json::to_vec(&memory).ok()) {
+            Some(bytes) => batch.put(Table::Marks, ALARMS, bytes),
+            None if local.get(Table::Marks, ALARMS.to_vec()).await?.is_some() => batch.remove(Table::Marks, ALARMS),
+            None => return Ok(()),
+        }
+        local.apply(batch).await?;
+        local.flush().await
+    }
+
+    /// Reads the stored alarms. `None` if there are none, or if they cannot be read.
+    pub(super) async fn memory(&self) -> Option<Memory> {
+        let bytes = self.local.as_ref()?.get(Table::Marks, ALARMS.to_vec()).await.ok()??;
+        serde_json::from_slice(&bytes).ok()
     }
 
     /// Answers a query for which [`Query::needs_history`] is true.

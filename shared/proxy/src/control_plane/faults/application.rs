@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 
-use super::sockets::Listener;
+use crate::control_plane::sockets::Listener;
 
 /// Number of consecutive checks at which connections wait and none was accepted, from which an application counts as hung.
 const STALLED_CHECKS: u32 = 5;

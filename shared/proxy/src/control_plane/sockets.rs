@@ -1,7 +1,7 @@
-//! Lists the listening TCP sockets of this network namespace, as `ss -lt` does. This needs no privilege. `/proc/net/tcp` has the same facts,
+//! Lists the TCP sockets of this network namespace, as `ss -t` does. This needs no privilege. `/proc/net/tcp` has the same facts,
 //! but reading it makes the kernel go through all connections.
 //!
-//! Source: `man 7 sock_diag`, and Linux, `include/uapi/linux/inet_diag.h`.
+//! Source: `man 7 sock_diag`, and Linux, `include/uapi/linux/inet_diag.h` and `tcp_info` in `tcp.h`.
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -11,6 +11,13 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
+/// The attribute that holds a socket's `tcp_info`.
+const INET_DIAG_INFO: u8 = 2;
+/// Size of `inet_diag_msg`, which the attributes follow.
+const MESSAGE: usize = 72;
+/// The milliseconds after which Linux acknowledges data that gets no answer, with a margin.
+const DELAYED_ACK: std::ops::Range<u32> = 20..500;
+const TCPF_ESTABLISHED: u32 = 1 << 1;
 const TCPF_LISTEN: u32 = 1 << 10;
 /// `TCPF_ESTABLISHED | TCPF_CLOSE_WAIT`: the states of a connection in an accept queue.
 const TCPF_QUEUED: u32 = 1 << 1 | 1 << 8;
@@ -42,6 +49,29 @@ struct Socket {
     id: u64,
     /// A connection gets an inode when it is accepted.
     has_inode: bool,
+    peer: SocketAddr,
+    /// Whether this end has sent data after it last received some.
+    spoke_last: bool,
+}
+
+/// Returns, for each connection to `address`, whether its client spoke last. A redirected client still has its original destination.
+pub(super) fn clients_of(address: SocketAddr) -> io::Result<Vec<bool>> {
+    let is_client = |one: &Socket| one.peer == address || (address.ip().is_unspecified() && one.peer.ip().is_loopback());
+    let all = dump(TCPF_ESTABLISHED, [0, address.port()])?.into_iter();
+    Ok(all.filter(is_client).map(|one| one.spoke_last).collect())
+}
+
+/// Reads from a socket's attributes whether it spoke last.
+fn spoke_last(mut attributes: &[u8]) -> Option<bool> {
+    while u16::from_ne_bytes(field(attributes, 2)?) != u16::from(INET_DIAG_INFO) {
+        let length = usize::from(u16::from_ne_bytes(field(attributes, 0)?));
+        attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
+    }
+    // The offsets are those of `tcpi_last_data_sent`, `tcpi_last_data_recv` and `tcpi_last_ack_recv`, which are ages in milliseconds.
+    let age = |offset: usize| field(attributes, 4 + offset).map(u32::from_ne_bytes);
+    let (sent, received, acknowledged) = (age(44)?, age(52)?, age(56)?);
+    // A busy client gets an answer and sends its next query within one tick of the kernel's clock. A later ACK then shows the order.
+    Some(sent < received || (sent == received && DELAYED_ACK.contains(&sent.saturating_sub(acknowledged))))
 }
 
 /// Returns all listening TCP sockets. It does not block, because the kernel produces the answer during the system calls.
@@ -50,23 +80,23 @@ pub(super) fn listeners() -> io::Result<Vec<Listener>> {
     let with_queue = |Socket { address, waiting, .. }| {
         // This dump makes the kernel go through all connections, so it is made only for a port at which some wait.
         if let (1.., Entry::Vacant(entry)) = (waiting, by_port.entry(address.port())) {
-            entry.insert(dump(TCPF_QUEUED, address.port())?);
+            entry.insert(dump(TCPF_QUEUED, [address.port(), 0])?);
         }
         let is_queued = |one: &&Socket| !one.has_inode && (address.ip().is_unspecified() || one.address == address);
         let queue = by_port.get(&address.port()).into_iter().flatten().filter(is_queued);
         let queue = queue.map(|one| one.id).collect();
         Ok(Listener { address, waiting, queue })
     };
-    dump(TCPF_LISTEN, 0)?.into_iter().map(with_queue).collect()
+    dump(TCPF_LISTEN, [0, 0])?.into_iter().map(with_queue).collect()
 }
 
-/// Returns the sockets in these `states` that have this local port. The port 0 stands for all.
-fn dump(states: u32, port: u16) -> io::Result<Vec<Socket>> {
+/// Returns the sockets in these `states` that have this local and remote port. The port 0 stands for all.
+fn dump(states: u32, ports: [u16; 2]) -> io::Result<Vec<Socket>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(netlink::SOCK_DIAG))?;
     let (mut found, mut buffer) = (Vec::new(), vec![0; BUFFER]);
     for family in [AF_INET, AF_INET6] {
-        send(&socket, &request(family, states, port), SendFlags::empty())?;
+        send(&socket, &request(family, states, ports), SendFlags::empty())?;
         let mut is_done = false;
         while !is_done {
             let (length, _) = recv(&socket, &mut buffer[..], RecvFlags::empty())?;
@@ -77,14 +107,14 @@ fn dump(states: u32, port: u16) -> io::Result<Vec<Socket>> {
     Ok(found)
 }
 
-fn request(family: u8, states: u32, port: u16) -> Vec<u8> {
+fn request(family: u8, states: u32, ports: [u16; 2]) -> Vec<u8> {
     let mut request = Vec::from(u32::from(REQUEST).to_ne_bytes());
     request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     request.extend(DUMP.to_ne_bytes());
     request.resize(HEADER, 0);
-    request.extend([family, IPPROTO_TCP, 0, 0]);
+    request.extend([family, IPPROTO_TCP, 1 << (INET_DIAG_INFO - 1), 0]);
     request.extend(states.to_ne_bytes());
-    request.extend(port.to_be_bytes());
+    request.extend(ports.map(u16::to_be_bytes).concat());
     request.resize(REQUEST.into(), 0);
     request
 }
@@ -102,13 +132,18 @@ fn parse(mut messages: &[u8], found: &mut Vec<Socket>) -> Option<bool> {
             // `NLMSG_DONE` and `NLMSG_ERROR` both begin with an error number.
             return (i32::from_ne_bytes(field(body, 0)?) == 0).then_some(true);
         }
-        // The offsets are those of `idiag_src`, `idiag_sport`, `idiag_rqueue`, `idiag_cookie` and `idiag_inode` in `inet_diag_msg`.
-        let ip = match *body.first()? {
-            AF_INET => IpAddr::from(field::<4>(body, 8)?),
-            _ => IpAddr::from(field::<16>(body, 8)?).to_canonical(),
+        let end = |ip: usize, port: usize| {
+            let ip = match *body.first()? {
+                AF_INET => IpAddr::from(field::<4>(body, ip)?),
+                _ => IpAddr::from(field::<16>(body, ip)?).to_canonical(),
+            };
+            Some(SocketAddr::new(ip, u16::from_be_bytes(field(body, port)?)))
         };
+        // The offsets are those of both ends, `idiag_rqueue`, `idiag_cookie` and `idiag_inode` in `inet_diag_msg`.
         found.push(Socket {
-            address: SocketAddr::new(ip, u16::from_be_bytes(field(body, 4)?)),
+            address: end(8, 4)?,
+            peer: end(24, 6)?,
+            spoke_last: body.get(MESSAGE..).and_then(spoke_last).unwrap_or(false),
             waiting: u32::from_ne_bytes(field(body, 56)?),
             id: u64::from_ne_bytes(field(body, 44)?),
             has_inode: field(body, 68)? != [0; 4],
@@ -127,6 +162,21 @@ mod tests {
     use ursa_test_kit::wait;
 
     use super::*;
+
+    #[tokio::test]
+    async fn the_kernel_says_who_spoke_last() {
+        use std::io::Write as _;
+        let listener = TcpListener::bind("127.0.0.78:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let (client, (server, _)) = (TcpStream::connect(address).unwrap(), listener.accept().unwrap());
+        for (mut speaker, is_client) in [(&client, true), (&server, false)] {
+            wait::until("the speaker is the last", async || {
+                speaker.write_all(b"x").unwrap();
+                clients_of(address).unwrap() == [is_client]
+            })
+            .await;
+        }
+    }
 
     #[tokio::test]
     async fn the_kernel_lists_a_listener_with_the_connections_that_wait() {
