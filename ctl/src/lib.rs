@@ -256,7 +256,12 @@ impl Command {
 
 /// Parses the command line. Exits if it is invalid or only asks for help.
 pub fn parse() -> Cli {
-    Cli::try_parse().unwrap_or_else(|error| {
+    Cli::try_parse().unwrap_or_else(|mut error| {
+        // clap shows a flag that the environment has set as if it were required.
+        if let Some(usage) = error.get(clap::error::ContextKind::Usage).map(ToString::to_string) {
+            let usage = usage.replace(" --config <FILE>", "");
+            error.insert(clap::error::ContextKind::Usage, clap::error::ContextValue::StyledStr(usage.into()));
+        }
         let _ = error.print();
         if let Some(hint) = hints::of(&error) {
             terminal::note(&format!("\nHere: {hint}."));

@@ -33,6 +33,8 @@ pub struct Alarms {
 
 #[derive(Subcommand, Clone, Debug)]
 enum Action {
+    /// End the alarms about a service, and take its present calls as usual
+    Accept(super::traffic::Accept),
     /// Tell the others that you take care of an alarm
     #[command(alias = "acknowledge")]
     Ack {
@@ -64,6 +66,7 @@ impl Alarms {
         match &mut self.action {
             Some(Action::Ack { access, .. } | Action::Unack { access, .. } | Action::Test { access }) => access,
             None => &mut self.access,
+            Some(Action::Accept(accept)) => &mut accept.place.access,
         }
     }
 
@@ -74,6 +77,7 @@ impl Alarms {
 
     pub fn run(&self) -> Result<()> {
         let answer = match &self.action {
+            Some(Action::Accept(accept)) => return accept.run(),
             None => return self.list(),
             Some(Action::Test { access }) => return test(access),
             Some(Action::Ack { id, comment, access }) => {

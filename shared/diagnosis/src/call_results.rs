@@ -20,10 +20,13 @@ const PROTOCOL_ADVICE: &str = "Check the protocol that the port declares: TLS ne
 /// Sums the calls between `ends` in the zones' windows.
 pub fn counted(ends: &CallEndpoints, windows: &[Window]) -> Counts {
     let mut sum = Counts::default();
-    let flows = windows.iter().flat_map(|zone| &zone.flows);
-    flows
-        .filter(|flow| ends.includes(&flow.edge))
-        .for_each(|flow| sum.add_calls(&flow.counts));
+    for flow in windows.iter().flat_map(|zone| &zone.flows) {
+        if ends.includes(&flow.edge) {
+            sum.add_calls(&flow.counts);
+        } else if ends.edge.to.is_host() && flow.edge.from == ends.edge.from {
+            sum.add_calls(&flow.counts.of_host(&ends.edge.to.name));
+        }
+    }
     sum
 }
 
@@ -38,7 +41,8 @@ pub fn findings(ends: &CallEndpoints, evidence: &Evidence, latest: &[Window]) ->
             incident.advice = rest.trim_end_matches(['.', ' ']).to_owned();
         }
         let finding = check::of_incident(&incident);
-        Finding::new(Step::Alarm, finding.verdict, finding.message, finding.advice)
+        let verdict = if incident.alarm.unknown.is_some() { Verdict::Unknown } else { finding.verdict };
+ Finding::new(Step::Alarm, verdict, finding.message, finding.advice)
     };
     let alarms: Vec<Finding> = own.map(alarm).collect();
     let mut calls = match evidence.missing.iter().find(|missing| missing.zone == ends.edge.from.zone) {
@@ -58,6 +62,13 @@ pub fn findings(ends: &CallEndpoints, evidence: &Evidence, latest: &[Window]) ->
 fn of_calls(ends: &CallEndpoints, minute: &Counts, latest: &Counts) -> Finding {
     let bad = |counts: &Counts| counts.failed() + counts.refused();
     match (minute.calls(), bad(minute)) {
+        (_, 0) if latest.stalls() > 0 => {
+            let advice = "See what the service waits for, such as a lock or its disk";
+            return Finding::may_fail(Step::Calls, "The caller's open connections wait for answers, and get none", advice);
+        }
+        (0, _) if ends.edge.to.is_host() => {
+            return Finding::unchecked(Step::Calls, "No connection of the last minute shows whether that server answers", "");
+        }
         (opened, 0) if ends.is_tcp => {
             let (sent, received) = (minute.sent_bytes, minute.received_bytes);
             let message = format!(

@@ -225,7 +225,9 @@ pub(crate) fn ingress_problem(evidence: &Evidence, zone: &str) -> Option<String>
     let is_offline = |ingress: &&std::sync::Arc<Resource>| of_proxy(catalog, here.as_deref(), ingress, *now).takes_no_calls();
     let is_lost = || evidence.lost.iter().any(|lost| lost.zone == zone && lost.ingress);
     let callers: Vec<&str> = evidence.cannot_reach(zone).collect();
-    if !ingresses.is_empty() && ingresses.iter().all(is_offline) {
+    // An ingress that has only lost its control plane still passes calls on.
+    let passes_calls = || callers.is_empty() && evidence.calls_into(zone).is_good();
+    if !ingresses.is_empty() && ingresses.iter().all(is_offline) && !passes_calls() {
         Some(format!("the ingress of zone {zone} is offline"))
     } else if is_lost() && !evidence.list(Kind::MeshZoneAddress).iter().any(|address| of_zone(&address)) {
         Some(format!("the ingress of zone {zone} died, and has not come back"))

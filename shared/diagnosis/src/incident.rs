@@ -14,16 +14,19 @@ use ursa_traffic::{
     monitor::FAILING_SECONDS,
     picture::Missing,
     report::MAX_INTERVAL_SECONDS,
+    verdict::{Assessment, Proof},
 };
 
 use crate::{
     Evidence, evidence,
     health::{self, State},
     listed,
+    recovery::Baseline,
     services::{self, ServiceHealth},
     why::CalledEnd,
 };
 
+mod causes;
 mod changes;
 mod effects;
 mod instances;
@@ -32,6 +35,7 @@ mod paths;
 mod tests;
 mod tls;
 
+pub use causes::Deploy;
 pub use changes::{ChangedResource, History, Judgement};
 use paths::Paths;
 
@@ -68,6 +72,10 @@ pub enum Blame {
     Limit,
     Certificate,
     Clock,
+    /// New instances of the service. The incident's `deploy` field names them.
+    Deploy,
+    /// A host outside of the mesh.
+    Outside,
     #[default]
     #[serde(other)]
     Unknown,
@@ -101,6 +109,9 @@ pub struct Incident {
     /// knows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<ChangedResource>,
+    /// The deploy with which the incident began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deploy: Option<Deploy>,
 }
 
 fn summary(alarm: &Alarm) -> String {
@@ -119,6 +130,7 @@ impl Incident {
             root: None,
             services: Vec::new(),
             changes: Vec::new(),
+ deploy: None,
             alarm,
         }
     }
@@ -133,9 +145,24 @@ impl Incident {
         incident
     }
 
-    /// Whether the incident is a confirmed alarm, rather than a notice, and is not yet recovering.
+    /// Whether the incident is a confirmed alarm, rather than a notice, and its calls are still bad.
     pub fn is_acute(&self) -> bool {
-        self.alarm.certain && self.alarm.recovering.is_none()
+        self.alarm.certain && self.alarm.recovering.is_none() && self.alarm.unknown.is_none()
+    }
+
+    /// Says what the newest calls show.
+    pub fn assessment(&self) -> Assessment {
+        let Alarm { counts, recovering, unknown, .. } = &self.alarm;
+        match (unknown, recovering) {
+            (Some(unknown), _) => Assessment::unknown(unknown),
+            (_, Some(_)) => Assessment::of(Proof::Calls((counts.calls() - counts.failed()).saturating_sub(counts.refused()))),
+            _ => Assessment::bad(&self.summary),
+        }
+    }
+
+    /// Returns what the calls must return to before the incident is over.
+    pub fn baselines(&self) -> Vec<Baseline> {
+        Baseline::of(&self.alarm)
     }
 
     /// The affected services.
@@ -169,11 +196,14 @@ impl Incident {
                 zone: String::new(),
                 ..to.clone()
             };
-            format!("`ursactl why {from} {to}` checks each step")
+            match from.is_outside() {
+                true => format!("`ursactl tap {} --from {from}` shows the callers without a sidecar", to.without_port()),
+                false => format!("`ursactl why {from} {to}` checks each step"),
+            }
         };
-        let edge = self.alarm.edges.first().filter(|edge| !edge.to.is_passthrough());
+        let edge = self.alarm.edges.first().filter(|edge| edge.to != Callee::passthrough());
         edge.map_or_else(
-            || "Check the servers outside of the mesh, and each MeshPassthrough".to_owned(),
+            || "`ursactl traffic passthrough` lists the hosts. Check them, and each MeshPassthrough".to_owned(),
             command,
         )
     }
@@ -226,7 +256,13 @@ fn explain_alone(
         let advice = "Raise `connectionLimits` in a MeshCircuitBreaker, or see why the service answers slowly";
         return incident.explain(Blame::Limit, &format!("the callers' circuit breaker is full ({limits})"), advice);
     }
-    if explain_by_authorizer(incident, paths, evidence) {
+    // An application's own refusals are a notice, because they are often the right answer.
+    let is_denied = incident.alarm.what == Kind::Refused && incident.alarm.counts.has_denials() && paths.may_deny(&incident.alarm, service);
+    incident.alarm.certain &= incident.alarm.what != Kind::Refused || is_denied;
+    if explain_by_authorizer(incident, paths, evidence)
+        || causes::explain_by_host(incident)
+        || (!is_denied && causes::explain_by_deploy(incident, service, evidence))
+    {
         return;
     }
     let is_down = |service: &&ServiceHealth| service.proxies.is_some_and(|proxies| proxies.ready == 0);
@@ -242,14 +278,11 @@ fn explain_alone(
     } else if incident.alarm.what == Kind::Slow {
         let reason = "no configuration change matches, so the application or its machine is slow";
         incident.explain(Blame::Application, reason, "Look at the load of the service, and at what it calls");
-    } else if incident.is_mostly(|reason| reason.is_undelivered() || reason.is_denial()) || incident.alarm.symptoms().is_none() {
+    } else if is_denied || incident.is_mostly(Reason::is_undelivered) || incident.alarm.symptoms().is_none() {
         incident.explain(Blame::Unknown, "no configuration change matches", why);
     } else {
         let reason = "no configuration change matches, so look at the application";
-        let advice = match incident.is_mostly(|reason| matches!(reason, Reason::Abandoned | Reason::Stalled)) {
-            true => "Read its log, and see what it waits for, such as a lock or its disk",
-            false => "Read its log, and see that it listens at its port",
-        };
+        let advice = causes::advice(incident);
         incident.explain(Blame::Application, reason, format!("{advice}. {why}"));
     }
 }
@@ -295,7 +328,7 @@ pub fn authorization_probes(evidence: &Evidence) -> Vec<CalledEnd> {
 /// Returns a service that the incident's service calls, and whose failures can explain the incident although they have no alarm yet.
 fn failing_dependency(incident: &Incident, service: Option<&ServiceHealth>, evidence: &Evidence) -> Option<Callee> {
     let alarm = &incident.alarm;
-    let is_suspect = incident.blame == Blame::Application && alarm.what != Kind::Slow && !incident.is_mostly(Reason::is_undelivered);
+    let is_suspect = incident.blame == Blame::Application && alarm.unknown.is_none() && alarm.what != Kind::Slow && !incident.is_mostly(Reason::is_undelivered);
     let workloads = &service.filter(|_| is_suspect)?.workloads;
     let is_own = |Edge { mesh, from, to }: &Edge| {
         let own = &alarm.service;
@@ -333,7 +366,7 @@ fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> 
             ..
         } = &incident.alarm;
         let is_passed_on =
-            matches!(incident.blame, Blame::Application | Blame::Change | Blame::Unknown) && !incident.is_mostly(Reason::is_undelivered);
+            matches!(incident.blame, Blame::Application | Blame::Deploy | Blame::Change | Blame::Unknown) && !incident.is_mostly(Reason::is_undelivered);
         let callers = service.filter(|_| is_passed_on)?.workloads.iter().map(|workload| Caller {
             zone: own.zone.clone(),
             namespace: own.namespace.clone(),
@@ -342,7 +375,9 @@ fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> 
         let revision = |cause: &Option<ursa_traffic::cause::Cause>| cause.as_ref().map(|cause| cause.revision.clone());
         let fits = |index: &usize| {
             let other = &incidents[*index].alarm;
-            other.service != *own && other.since <= since + ROOT_LATER && (cause.is_none() || revision(cause) == revision(&other.cause))
+            // Neither an old alarm without calls nor an import's 404s explain calls that fail now.
+            let is_current = (other.unknown.is_none() || incident.alarm.unknown.is_some()) && (other.certain || other.what != Kind::Refused);
+            is_current && other.service != *own && other.since <= since + ROOT_LATER && (cause.is_none() || revision(cause) == revision(&other.cause))
         };
         let mut called = callers.flat_map(|caller| by_caller.get(&(mesh.as_str(), &caller)).cloned().unwrap_or_default());
         called.find(fits)
@@ -460,6 +495,7 @@ pub fn of(evidence: &Evidence) -> Incidents {
         incidents[index].root = Some(root);
     }
     let mut alarms = join_by_ingress(incidents);
+    alarms.retain(|incident| incident.alarm.certain || incident.alarm.unknown.is_none());
     alarms.sort_by_key(|incident| (!incident.is_acute(), !incident.alarm.certain, incident.root.is_some()));
     let findings = evidence.findings.iter().filter_map(|window| window.findings.as_ref());
     Incidents {

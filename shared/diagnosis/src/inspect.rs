@@ -114,7 +114,7 @@ pub fn dataplanes(catalog: &Catalog, mesh: &str) -> Vec<Arc<Parsed<Dataplane>>> 
 }
 
 /// Whether the inbound receives the calls to a service port with this `targetPort`.
-pub(crate) fn serves_port(inbound: &Inbound, target: &TargetPort) -> bool {
+pub fn serves_port(inbound: &Inbound, target: &TargetPort) -> bool {
     match target {
         TargetPort::Number(port) => inbound.port == *port,
         TargetPort::Name(name) => !name.is_empty() && inbound.name == *name,

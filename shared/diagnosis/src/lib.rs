@@ -22,6 +22,7 @@ pub mod inspect;
 pub mod misspelt;
 mod objects;
 pub mod proxy_faults;
+pub mod recovery;
 pub mod service_calls;
 pub mod services;
 pub mod suggest;

@@ -40,7 +40,11 @@ fn add_calls(service: &mut ServiceHealth, incident: Option<&Incident>) {
         (Some(incident), _) => {
             let alarm = &incident.alarm;
             let is_failing = incident.is_acute() && alarm.what != detector::Kind::Slow;
-            let state = if is_failing { State::Failing } else { State::Degraded };
+            let state = match (&alarm.unknown, is_failing) {
+                (Some(_), _) => State::Unknown,
+                (_, true) => State::Failing,
+                _ => State::Degraded,
+            };
             (state, format!("calls {}: {}. {}", alarm.verb(), alarm.extent(), incident.reason))
         }
         (None, Some(calls)) => (State::Degraded, calls),

@@ -7,8 +7,9 @@ use ursa_model::{Kind, Origin, Resource, ResourceKey, Timestamp};
 use ursa_rollout::Active;
 use ursa_state::{RevisionChanges, View};
 use ursa_traffic::{
-    alarms::Alarm,
+    alarms::{Alarm, describe_silence},
     cause::{Cause, Revision},
+    detector,
 };
 
 use super::{
@@ -109,6 +110,8 @@ impl History<'_> {
         let judgement = proven.first().map(|(cause, edits)| self.blame(&cause.revision, edits));
         let mut causes = proven.into_iter().map(|(cause, _)| cause);
         (alarm.cause, alarm.others) = (causes.next(), causes.take(OTHERS).collect());
+        // Answers such as 404 are an alarm only if a change has caused them.
+        alarm.certain &= alarm.what != detector::Kind::Refused || judgement.is_some() || alarm.counts.has_denials();
         judgement.or(otherwise)
     }
 
@@ -272,8 +275,10 @@ impl History<'_> {
             .last_bad
             .map(|at| at.saturating_mul(1000))
             .filter(|at| *at <= last + AFTERMATH / 2 && last + AFTERMATH <= self.now.0);
-        alarm.recovering = alarm.recovering.or(last_bad.map(|at| (self.now.0 - at) / 1000));
-        let (blame, reason, advice) = match alarm.recovering {
+        if let (Some(at), None, None) = (last_bad, alarm.recovering, &alarm.unknown) {
+            alarm.unknown = Some(describe_silence(at / 1000, alarm.what, &alarm.counts).replace("no call", "too few calls"));
+        }
+        let (blame, reason, advice) = match alarm.recovering.or(last_bad) {
             Some(_) => (Blame::Change, format!("{subject} ({names}) has been undone"), ""),
             None if last + AFTERMATH > self.now.0 => {
                 let reason = format!("{subject} ({names}) has just been undone, and the calls have not recovered yet");

@@ -20,8 +20,14 @@ use crate::{
         MeshState,
         authorizers::{self, Asked},
         calls,
+        lets_all_in,
     },
 };
+
+/// The policies, beside permissions, that can answer a request with a denial.
+const DENYING: [Kind; 5] = [Kind::MeshJWT, Kind::MeshRateLimit, Kind::MeshGlobalRateLimit, Kind::MeshFaultInjection, Kind::MeshProxyPatch];
+/// Maximum number of an alarm's edges whose permissions are checked. The mesh may deny the calls of an alarm with more.
+const MAX_CHECKED: usize = 32;
 
 /// The proxies and policies of one mesh. Each part is read at its first use.
 pub(super) struct Paths<'a> {
@@ -30,8 +36,9 @@ pub(super) struct Paths<'a> {
     state: OnceCell<MeshState<'a>>,
     /// The proxies by workload. Ingresses and egresses are under the empty name.
     by_workload: OnceCell<BTreeMap<String, Vec<Arc<Parsed<Dataplane>>>>>,
-    /// `None` if no permission of the mesh names an authorization service.
-    survey: OnceCell<Option<Survey>>,
+    survey: OnceCell<Survey>,
+    /// The permissions and rollouts that name an authorization service.
+    asking: OnceCell<Vec<Arc<Resource>>>,
 }
 
 impl<'a> Paths<'a> {
@@ -48,6 +55,7 @@ impl<'a> Paths<'a> {
             state: OnceCell::new(),
             by_workload: OnceCell::new(),
             survey: OnceCell::new(),
+ asking: OnceCell::new(),
         };
         let meshes: BTreeSet<&str> = edges.map(|degraded| degraded.edge.mesh.as_str()).collect();
         meshes.into_iter().map(|mesh| (mesh, new(mesh))).collect()
@@ -83,6 +91,27 @@ impl<'a> Paths<'a> {
         proxies.any(|proxy| !inspect::selected(resource, proxy).is_empty())
     }
 
+    fn survey(&self) -> &Survey {
+        self.survey.get_or_init(|| Survey::new(&self.evidence.catalog, self.mesh))
+    }
+
+    fn asking(&self) -> &[Arc<Resource>] {
+        self.asking.get_or_init(|| {
+            let all = [Kind::MeshTrafficPermission, Kind::Rollout].into_iter().flat_map(|kind| self.evidence.catalog.list_in(kind, self.mesh));
+            all.filter(|resource| resource.spec.value().to_string().contains("\"externalAuth\"")).collect()
+        })
+    }
+
+    /// Whether the mesh may have denied an alarm's calls. Otherwise the application has. A caller's proxy cannot tell the two apart.
+    pub(super) fn may_deny(&self, alarm: &Alarm, service: Option<&ServiceHealth>) -> bool {
+        let policies = DENYING.into_iter().flat_map(|kind| self.evidence.catalog.list_in(kind, self.mesh));
+        let mut policies = policies.chain(self.asking().iter().cloned());
+        !alarm.service.is_passthrough()
+            && (alarm.edges.len() > MAX_CHECKED
+                || policies.any(|policy| self.applies(&policy, &alarm.edges, service))
+                || !alarm.edges.iter().all(|edge| lets_all_in(self.state(), self.survey(), edge)))
+    }
+
     /// Names the MeshCircuitBreakers of the alarm's first caller, with their limits. Empty if none applies.
     pub(super) fn limits(&self, alarm: &Alarm) -> String {
         let ends = alarm.edges.first().and_then(|edge| self.state().ends_of(edge));
@@ -96,14 +125,7 @@ impl<'a> Paths<'a> {
         if alarm.what != detector::Kind::Failed || alarm.counts.calls_with(is_unavailable) * 2 < alarm.counts.failed().max(1) {
             return None;
         }
-        let survey = self.survey.get_or_init(|| {
-            let catalog = &self.evidence.catalog;
-            let asks = |resource: &Arc<Resource>| resource.spec.value().to_string().contains("\"externalAuth\"");
-            let mut kinds = [Kind::MeshTrafficPermission, Kind::Rollout].into_iter();
-            let is_used = kinds.any(|kind| catalog.list_in(kind, self.mesh).iter().any(asks));
-            is_used.then(|| Survey::new(catalog, self.mesh))
-        });
-        let survey = survey.as_ref()?;
+        let survey = (!self.asking().is_empty()).then(|| self.survey())?;
         let mut edges = alarm.edges.iter().take(authorizers::MAX_AUTHORIZERS);
         edges.find_map(|edge| authorizers::of_edge(self.state(), survey, edge))
     }

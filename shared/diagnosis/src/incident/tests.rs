@@ -61,6 +61,7 @@ fn outage(mesh: &Mesh, unchanged: u64, kind: Kind, reason: Reason) -> Evidence {
     let findings = Findings {
         edges: vec![DegradedEdge {
             last_bad: None,
+ quiet_since: None,
             edge,
             troubles: vec![trouble],
             health: Health::of_outage(since, since, since + 60),
@@ -390,4 +391,45 @@ fn a_dead_authorization_service_is_the_cause_and_not_the_application_that_it_pro
         assert_eq!(found.root.unwrap().name, "opa");
     }
     assert!(authorization_probes(&outage(&mesh, revision(&mesh), Kind::Failed, ERROR)).is_empty());
+}
+
+#[test]
+fn refusals_are_an_alarm_only_if_the_mesh_may_have_made_them() {
+    let limit = inbound(json!({"local": {"http": {"requestRate": {"num": 1, "interval": "1s"}}}}));
+    for (policy, status, is_alarm) in [
+        (None, 404, false),
+        (None, 403, false),
+        (None, 429, false),
+        (Some((Type::MeshTrafficPermission, permission("deny", FRONTEND))), 403, true),
+        (Some((Type::MeshRateLimit, limit.clone().unwrap())), 429, true),
+        (Some((Type::MeshRateLimit, limit.unwrap())), 404, false),
+    ] {
+        let mut mesh = Mesh::new();
+        policy.into_iter().for_each(|(kind, spec)| mesh.store(kind, "x", Labels::new(), spec));
+        let found = incident(&mesh, revision(&mesh), Reason::Status(status));
+        assert_eq!((found.is_acute(), found.advice.contains("tap backend --failed")), (is_alarm, !is_alarm), "{found:?}");
+    }
+}
+
+#[test]
+fn an_alarm_that_its_zone_has_forgotten_is_over_only_after_good_calls() {
+    let mesh = Mesh::new();
+    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
+    evidence.findings[0].zone = "east".to_owned();
+    let baseline = of(&evidence).alarms[0].baselines().remove(0);
+    let verdict = |evidence: &Evidence| crate::Verdict::from(&crate::recovery::Recovery::of(evidence).assess(&baseline));
+    findings(&mut evidence).edges[0].quiet_since = Some(14 * 3600 + 120);
+    assert_eq!(of(&evidence).alarms[0].assessment(), Assessment::unknown("no call since 14:02:00 UTC; the last 600 failed"));
+    let edge = findings(&mut evidence).edges.remove(0).edge;
+    for (caller, requests, status_5xx, expected) in [
+        ("frontend", 0, 0, crate::Verdict::Unknown),
+        ("other", 100, 0, crate::Verdict::Unknown),
+        ("frontend", 100, 10, crate::Verdict::Failed),
+        ("frontend", 100, 1, crate::Verdict::Ok),
+    ] {
+        let mut flow = ursa_traffic::ledger::Flow { edge: edge.clone(), ..Default::default() };
+        (flow.edge.from.workload, flow.counts.requests, flow.counts.status_5xx) = (caller.to_owned(), requests, status_5xx);
+        evidence.calls = vec![Window { zone: "east".to_owned(), flows: vec![flow], ..Window::default() }];
+        assert_eq!(verdict(&evidence), expected, "{caller}: {status_5xx} of {requests}");
+    }
 }

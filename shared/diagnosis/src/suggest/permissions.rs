@@ -74,6 +74,9 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
                 skipped.insert(format!("zone {} has too many edges: some calls are not known by name", from.zone))
             }
             None => skipped.insert(format!("{to} does not exist any more")),
+            Some(_) if flow.identities.is_empty() && from.is_outside() => {
+                skipped.insert(format!("callers without a sidecar call {to}, so that port must stay Permissive"))
+            }
             Some(_) if flow.identities.is_empty() => skipped.insert(format!("{from} in {} calls {to} without an identity", from.zone)),
             Some(backend) => {
                 entrances.add(&backend, flow);

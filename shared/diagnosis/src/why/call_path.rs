@@ -119,10 +119,10 @@ pub(super) fn gateway(call: &Call<'_>, target: &Target<'_>) -> Option<Finding> {
             ),
             "Run one: `zone-ingress run --egress-port 10002`, with the tag `kuma.io/listener-zoneegress: enabled` in its token",
         ),
-        false => Finding::failed(
+        false => Finding::disconnected(
             Step::Gateway,
             format!("No egress of zone {zone} is connected: {names}"),
-            "Start it again",
+            "Start it again", state, &target.proxies
         ),
         true => Finding::ok(
             Step::Gateway,
@@ -163,10 +163,10 @@ fn ingress(call: &Call<'_>, zone: &str) -> Finding {
     // administrator configured.
     if !ingresses.is_empty() && !online(state, &ingresses) {
         let names = listed(ingresses.iter().map(|proxy| proxy.resource.display_name()));
-        return Finding::failed(
+        return Finding::disconnected(
             Step::Gateway,
             format!("No ingress of zone {zone} is connected: {names}"),
-            "Start it again",
+            "Start it again", state, &ingresses
         );
     }
     let addresses = listed(addresses.iter().map(String::as_str));

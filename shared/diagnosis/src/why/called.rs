@@ -172,7 +172,7 @@ fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &Port) -> (Vec<Ser
     }
     let connections = target.proxies.iter().map(|proxy| (proxy, state.connection(&proxy.resource)));
     let (offline, present): (Vec<_>, Vec<_>) = connections.partition(|(_, connection)| matches!(connection, Connection::Offline(_)));
-    let mut findings = vec![connected(target, &offline, &present)];
+    let mut findings = vec![connected(state, target, &offline, &present)];
     let present: Vec<&Arc<Parsed<Dataplane>>> = present.into_iter().map(|(proxy, _)| proxy).collect();
     if present.is_empty() {
         return (Vec::new(), findings);
@@ -186,7 +186,7 @@ fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &Port) -> (Vec<Ser
 
 type Connected<'p> = (&'p Arc<Parsed<Dataplane>>, Connection);
 
-fn connected(target: &Target<'_>, offline: &[Connected<'_>], present: &[Connected<'_>]) -> Finding {
+fn connected(state: &MeshState<'_>, target: &Target<'_>, offline: &[Connected<'_>], present: &[Connected<'_>]) -> Finding {
     let (title, zone) = (&target.title, &target.zone);
     let names = listed(offline.iter().map(|(proxy, _)| proxy.resource.display_name()));
     let all = offline.len() + present.len();
@@ -206,7 +206,7 @@ fn connected(target: &Target<'_>, offline: &[Connected<'_>], present: &[Connecte
         ([], _) => Finding::ok(Step::Proxies, format!("All {all} proxies of {title} are connected")),
         ([(_, Connection::Offline(since)), ..], []) => {
             let message = format!("No proxy of {title} is connected: {names}{}", left(since.clone()));
-            Finding::failed(Step::Proxies, message, advice)
+            Finding::disconnected(Step::Proxies, message, &advice, state, &target.proxies)
         }
         _ => Finding::warning(
             Step::Proxies,

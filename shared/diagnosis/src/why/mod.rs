@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use ursa_model::kind::dataplane_insight::LagCause;
+use ursa_model::kind::{dataplane::Dataplane, dataplane_insight::LagCause};
 use ursa_model::{Kri, Resource, Timestamp};
+use ursa_policy::Parsed;
 use ursa_questions::in_effect::{Lagging, ZoneProxies};
 use ursa_state::Catalog;
 use ursa_traffic::Edge;
@@ -34,6 +35,7 @@ mod identity;
 mod mesh;
 mod name;
 pub mod pair;
+mod outside;
 mod permission;
 mod request;
 mod routes;
@@ -46,6 +48,7 @@ mod zones;
 pub use answer::{Answer, Outcome};
 pub use call_path::add_loading;
 pub(crate) use called::member_port;
+pub(crate) use follow::lets_all_in;
 pub use mesh::MeshState;
 pub(crate) use permission::{allows, is_about};
 pub use zone_copies::{add_zone_copies, zones_on_path};
@@ -116,6 +119,9 @@ pub struct Finding {
     /// Whether this finding says that the caller calls the service by name.
     #[serde(skip)]
     is_by_name: bool,
+    /// Whether this failure says only that proxies lost their control plane, before the newest calls were made.
+    #[serde(skip)]
+    is_only_disconnected: bool,
 }
 
 impl Finding {
@@ -129,6 +135,7 @@ impl Finding {
             decides: verdict == Verdict::Unknown,
             is_retried: false,
             is_by_name: false,
+ is_only_disconnected: false,
         }
     }
 
@@ -161,6 +168,14 @@ impl Finding {
         Self {
             decides: false,
             ..Self::unknown(step, message, advice)
+        }
+    }
+
+    /// Creates the failure that none of `proxies` is connected.
+    fn disconnected(step: Step, message: String, advice: &str, state: &MeshState<'_>, proxies: &[Arc<Parsed<Dataplane>>]) -> Self {
+        Self {
+            is_only_disconnected: proxies.iter().all(|proxy| state.has_left_long_ago(&proxy.resource)),
+            ..Self::failed(step, message, advice)
         }
     }
 
@@ -219,6 +234,20 @@ pub struct Explanation {
 }
 
 impl Explanation {
+    /// Lets good calls outrank the control plane's view: a proxy that has lost its control plane still passes calls on.
+    pub fn weigh(&mut self, newest_calls: &crate::Assessment) {
+        // The calls prove nothing about one path, and the permissions of disconnected proxies were not checked.
+        let names_path = self.ends.as_ref().is_some_and(|ends| ends.names_path);
+        for step in self.steps.iter_mut().filter(|step| step.is_only_disconnected && newest_calls.is_good()) {
+            *step = Finding::new(
+                step.step,
+                if names_path { Verdict::Unknown } else { Verdict::Warning },
+                format!("{}. Calls still work: {newest_calls} just now", step.message),
+                "Check the network to the zone's control plane. Do not restart a proxy: it cannot start without the control plane",
+            );
+        }
+    }
+
     /// Builds the response body.
     pub fn answer(&self) -> Answer {
         Answer::of(self.steps.clone())
@@ -288,6 +317,10 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
         return Explanation { steps, ends: None };
     };
     let (found, finding) = name::find(&state, &caller, asked.service);
+    if let Some((finding, ends)) = found.is_none().then(|| outside::explain(&state, &caller, asked.service)).flatten() {
+        steps.push(finding);
+        return Explanation { steps, ends };
+    }
     steps.push(finding);
     let Some(found) = found else {
         return Explanation { steps, ends: None };

@@ -29,15 +29,15 @@ pub(super) struct Found<'a> {
 
 /// The parsed form of the name that the user gave.
 #[derive(Debug, PartialEq, Eq)]
-struct ParsedName {
-    kind: Option<Kind>,
-    host: String,
+pub(super) struct ParsedName {
+    pub(super) kind: Option<Kind>,
+    pub(super) host: String,
     /// The port's number or name.
-    port: Option<String>,
+    pub(super) port: Option<String>,
 }
 
 impl ParsedName {
-    fn parse(text: &str) -> Self {
+    pub(super) fn parse(text: &str) -> Self {
         let text = text.trim().split(['?', '#']).next().unwrap_or_default();
         let (scheme, rest) = text.split_once("://").map_or(("", text), |(scheme, rest)| (scheme, rest));
         // A slash either follows a kind, as in `MeshExternalService/api`, or begins a URL's path.

@@ -7,6 +7,7 @@ use ursa_model::{
     kind::{
         caller::SpiffeIdMatchType,
         dataplane::Dataplane,
+        mesh_service::is_behind,
         mesh_tls::{self, Mode},
         mesh_traffic_permission::{Access, RequestPath, RuleConf},
     },
@@ -248,6 +249,17 @@ fn decide(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &
         }
         _ => decision,
     }
+}
+
+/// Whether no permission of a service's proxies denies a request of a caller without an identity.
+pub(super) fn lets_outside_in(state: &MeshState<'_>, port: &ursa_traffic::Callee) -> bool {
+    let Some(service) = state.port_of(port).and_then(|port| port.destination.service()) else { return false };
+    let behind = state.proxies.iter().filter(|proxy| is_behind(&service.resource, &service.spec.selector, &proxy.resource));
+    behind.take(MAX_PROXIES).all(|proxy| {
+        let matched = state.matched(proxy);
+        let mut all = matched.inbound.keys().flat_map(|section| rules(&matched, section));
+        all.all(|(_, conf)| !conf.deny.iter().any(|entry| is_about(entry, "", "")))
+    })
 }
 
 /// Whether a proxy's permissions allow a caller at one of its inbounds or listeners. Entries with a condition on the request, such as a

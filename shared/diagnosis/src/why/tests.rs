@@ -237,7 +237,7 @@ fn names_that_lead_nowhere_get_suggestions() {
             "no port 80",
             "backend.svc.mesh.local:8080",
         ),
-        ("frontend", "api.example.com", Step::Name, "no service", "MeshExternalService"),
+        ("frontend", "example.com", Step::Name, "no service", "MeshExternalService"),
         ("frontend", "127.0.0.1:9", Step::Name, "no outbound at 127.0.0.1:9", ""),
     ] {
         ends(&mesh.why(caller, service), step, message, advice);

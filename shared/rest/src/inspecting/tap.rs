@@ -90,15 +90,15 @@ async fn get(call: Call) -> Answer<Update> {
 
 fn request(call: &Call) -> Result<Request, Error> {
     let (mesh, service, from, path) = (call.mesh()?, call.param("name"), call.query.first("from"), call.query.first("path"));
-    if path.len() > MAX_PATH || path.contains('?') || !(path.is_empty() || path.starts_with('/')) {
-        let rule = format!("must begin with a slash, have no query, and have at most {MAX_PATH} bytes");
+    if path.len() > MAX_PATH || path.contains(['?', ';', '#']) || !(path.is_empty() || path.starts_with('/')) {
+        let rule = format!("must begin with a slash, have no query, `;` or `#`, and have at most {MAX_PATH} bytes");
         return Err(Error::invalid_field(TITLE, "path", rule));
     }
     if service != PASSTHROUGH {
         let kinds = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService];
         require(call, &kinds, ("service", service), |one| [one.display_name(); 3])?;
     }
-    if !from.is_empty() {
+    if !from.is_empty() && from != ursa_traffic::edge::OUTSIDE {
         require(call, &[Kind::Dataplane], ("workload or proxy", from), |one| {
             [one.reported_workload(), one.workload(), one.display_name()]
         })?;
@@ -111,6 +111,7 @@ fn request(call: &Call) -> Result<Request, Error> {
         path: path.to_owned(),
         failed: call.query.flag("failed")?,
         limit: MAX_CALLS,
+        inbounds: Vec::new(),
     })
 }
 

@@ -14,11 +14,11 @@ use ursa_diagnosis::{
         ways::{self, Ways},
     },
 };
-use ursa_model::{Kri, Timestamp, duration::GoDuration};
+use ursa_model::{Kri, Timestamp, duration::GoDuration, kind::access_role::Access};
 use ursa_traffic::{
     Callee, Query, TrafficSummary,
     history::Tier,
-    picture::{ListOptions, Sort},
+    picture::{AcceptedCalls, ListOptions, Missing, Sort},
     timeline::{self, History, Step},
 };
 
@@ -43,6 +43,8 @@ pub(super) fn routes() -> Vec<Route> {
         GET "/traffic/ways" => ways, Reader, query: [MESH, ZONE, service, SIZE];
         /// Calls that got worse, since when, and the change that probably caused it
         GET "/traffic/alarms" => alarms, Reader, query: [MESH, ZONE, service];
+        /// End the alarms of a service, and take its present calls as usual
+        POST "/meshes/{mesh}/_accept-calls/{name}" => accept, OnService(Access::Update);
     }
 }
 
@@ -132,6 +134,26 @@ async fn alarms(call: Call) -> Answer<incident::Incidents> {
         .alarms
         .retain(|incident| incident.alarm.edges.iter().any(|edge| wanted.wants(edge)));
     ok(&incidents)
+}
+
+async fn accept(call: Call) -> Answer<AcceptedCalls> {
+    let (mesh, name) = (call.mesh()?, call.param("name").to_owned());
+    let wanted = Query {
+        mesh: Some(mesh.to_owned()),
+        to: Some(Callee { name: name.clone(), ..Callee::default() }.into()),
+        alarms: true,
+        accept: true,
+        ..Query::default()
+    };
+    let ((windows, mut missing), mut zones) = (ask_traffic(&call, wanted).await?, Vec::new());
+    for window in windows {
+        let mut accepted = window.findings.iter().flat_map(|findings| &findings.accepted);
+        match accepted.any(|one| one.service == name) {
+            true => zones.push(window.zone),
+            false => missing.push(Missing { zone: window.zone, reason: "its control plane is older than 0.6".to_owned() }),
+        }
+    }
+    ok(&AcceptedCalls { zones, missing })
 }
 
 /// Parses the filters and the time window of a traffic request. `window` is the default length of the time window, in seconds.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join, join3};
 use ursa_diagnosis::{
-    call_results,
+    Assessment, call_results,
     why::{
         self, CallEndpoints, CallQuery, Explanation, Finding, ZoneReports,
         counters::{Reading, refusals},
@@ -86,7 +86,8 @@ async fn get(call: Call) -> Answer<why::Answer> {
             why::add_loading(&mut explanation.steps, &ends, &loaded);
         }
         let minute = call_results::counted(&ends, &evidence.calls);
-        if minute.failed() + minute.refused() > 0 {
+        explanation.weigh(&Assessment::of_calls(&call_results::counted(&ends, &latest)));
+        if minute.failed() + minute.refused() > 0 && !ends.edge.to.is_host() {
             explanation.steps.extend(counted(&call, &ends, &minute).await);
         }
         let findings = judge(move || call_results::findings(&ends, &evidence, &latest));

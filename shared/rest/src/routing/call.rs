@@ -211,7 +211,10 @@ impl Call {
             Right::OnProxy(access) => self.require_on_proxy(access)?,
             Right::OnService(access) => self.require(
                 &[self.on_path(access, Kind::MeshService)],
-                "the single calls of this service, which need the access TAP",
+                match access {
+ Access::Tap => "the single calls of this service, which need the access TAP",
+ _ => "the alarms of this service, which need the access UPDATE to its MeshService",
+ },
             )?,
             Right::ReadKind(kind) => self.require_read(kind)?,
             Right::WriteKind(kind) => self.require_write(kind)?,
