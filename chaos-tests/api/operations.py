@@ -131,6 +131,7 @@ def inspect(plane: Plane) -> None:
     plane.call("GET /meshes/{mesh}/_why/{caller}/{service}", caller=proxy, service="backend")
     plane.call("GET /meshes/{mesh}/_permission/{caller}/{service}", caller="frontend", service="backend")
     plane.call("GET /meshes/{mesh}/_tap/{name}", name="cart")
+    plane.call("POST /meshes/{mesh}/_accept-calls/{name}", name="cart")
 
 
 def issue_credentials(plane: Plane) -> None:

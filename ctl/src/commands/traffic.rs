@@ -10,7 +10,7 @@ use ursa_diagnosis::incident::{Incident, Incidents};
 use ursa_diagnosis::services::Services;
 use ursa_model::read::nearest;
 use ursa_traffic::picture::{AcceptedCalls, EdgeFigures, Figures, Missing, TrafficSummary, ZoneFigures};
-use ursa_traffic::{alarms::percent, edge::OUTSIDE, tap, outcome::PASSTHROUGH, report::OTHERS, timeline::History};
+use ursa_traffic::{alarms::percent, edge::OUTSIDE, outcome::PASSTHROUGH, report::OTHERS, tap, timeline::History};
 
 use crate::access::InMesh;
 use crate::durations::{age, in_words};
@@ -106,7 +106,11 @@ impl Traffic {
 
     /// Fails if the argument names neither a service nor a workload. Call it only if there are no calls, because a deleted service keeps them.
     fn require_service(&self, client: &mut Client, mesh: &str) -> Result<()> {
-        let Some(name) = self.service.as_deref().filter(|name| ![PASSTHROUGH, OTHERS, OUTSIDE].contains(name)) else {
+        let Some(name) = self
+            .service
+            .as_deref()
+            .filter(|name| ![PASSTHROUGH, OTHERS, OUTSIDE].contains(name))
+        else {
             return Ok(());
         };
         // A control plane of an earlier release lacks this route.
@@ -194,20 +198,30 @@ impl Accept {
         let mut known = Vec::from_iter(services.map(|service| (service.name.clone(), service.namespace.clone())));
         // The global control plane also has the alarms that a zone has forgotten.
         if let Some(list) = client.find("/alarms")? {
-            let own = typed::<AlarmList>(&list)?.items.into_iter().filter(|one| one.description.mesh == mesh && one.ended.is_none());
+            let own = typed::<AlarmList>(&list)?
+                .items
+                .into_iter()
+                .filter(|one| one.description.mesh == mesh && one.ended.is_none());
             known.extend(own.map(|one| (one.description.service, one.description.namespace)));
         }
         if !known.iter().any(|(service, namespace)| tap::names(name, service, namespace)) {
-            return Err(Error::new(Exit::NotFound, format!("no alarm of mesh {mesh} is about {name}; `ursactl alarms` lists them")));
+            return Err(Error::new(
+                Exit::NotFound,
+                format!("no alarm of mesh {mesh} is about {name}; `ursactl alarms` lists them"),
+            ));
         }
         let path = format!("/meshes/{}/_accept-calls/{}", part(&mesh), part(name));
         let accepted: AcceptedCalls = typed(&client.call(hyper::Method::POST, &path, None)?.body)?;
         if let Some(Missing { zone, reason }) = accepted.missing.first() {
             let done = accepted.zones.len();
             let all = done + accepted.missing.len();
-            return Err(Error::failed(format!("{done} of {all} zones have accepted the calls. Zone {zone} has not: {reason}")));
+            return Err(Error::failed(format!(
+                "{done} of {all} zones have accepted the calls. Zone {zone} has not: {reason}"
+            )));
         }
-        note(&format!("The present calls to {name} now count as usual. If nearly all fail, the alarm returns."));
+        note(&format!(
+            "The present calls to {name} now count as usual. If nearly all fail, the alarm returns."
+        ));
         Ok(())
     }
 }

@@ -41,8 +41,12 @@ pub fn findings(ends: &CallEndpoints, evidence: &Evidence, latest: &[Window]) ->
             incident.advice = rest.trim_end_matches(['.', ' ']).to_owned();
         }
         let finding = check::of_incident(&incident);
-        let verdict = if incident.alarm.unknown.is_some() { Verdict::Unknown } else { finding.verdict };
- Finding::new(Step::Alarm, verdict, finding.message, finding.advice)
+        let verdict = if incident.alarm.unknown.is_some() {
+            Verdict::Unknown
+        } else {
+            finding.verdict
+        };
+        Finding::new(Step::Alarm, verdict, finding.message, finding.advice)
     };
     let alarms: Vec<Finding> = own.map(alarm).collect();
     let mut calls = match evidence.missing.iter().find(|missing| missing.zone == ends.edge.from.zone) {
@@ -67,7 +71,11 @@ fn of_calls(ends: &CallEndpoints, minute: &Counts, latest: &Counts) -> Finding {
             return Finding::may_fail(Step::Calls, "The caller's open connections wait for answers, and get none", advice);
         }
         (0, _) if ends.edge.to.is_host() => {
-            return Finding::unchecked(Step::Calls, "No connection of the last minute shows whether that server answers", "");
+            return Finding::unchecked(
+                Step::Calls,
+                "No connection of the last minute shows whether that server answers",
+                "",
+            );
         }
         (opened, 0) if ends.is_tcp => {
             let (sent, received) = (minute.sent_bytes, minute.received_bytes);

@@ -130,7 +130,7 @@ impl Incident {
             root: None,
             services: Vec::new(),
             changes: Vec::new(),
- deploy: None,
+            deploy: None,
             alarm,
         }
     }
@@ -152,7 +152,12 @@ impl Incident {
 
     /// Says what the newest calls show.
     pub fn assessment(&self) -> Assessment {
-        let Alarm { counts, recovering, unknown, .. } = &self.alarm;
+        let Alarm {
+            counts,
+            recovering,
+            unknown,
+            ..
+        } = &self.alarm;
         match (unknown, recovering) {
             (Some(unknown), _) => Assessment::unknown(unknown),
             (_, Some(_)) => Assessment::of(Proof::Calls((counts.calls() - counts.failed()).saturating_sub(counts.refused()))),
@@ -197,7 +202,10 @@ impl Incident {
                 ..to.clone()
             };
             match from.is_outside() {
-                true => format!("`ursactl tap {} --from {from}` shows the callers without a sidecar", to.without_port()),
+                true => format!(
+                    "`ursactl tap {} --from {from}` shows the callers without a sidecar",
+                    to.without_port()
+                ),
                 false => format!("`ursactl why {from} {to}` checks each step"),
             }
         };
@@ -328,7 +336,10 @@ pub fn authorization_probes(evidence: &Evidence) -> Vec<CalledEnd> {
 /// Returns a service that the incident's service calls, and whose failures can explain the incident although they have no alarm yet.
 fn failing_dependency(incident: &Incident, service: Option<&ServiceHealth>, evidence: &Evidence) -> Option<Callee> {
     let alarm = &incident.alarm;
-    let is_suspect = incident.blame == Blame::Application && alarm.unknown.is_none() && alarm.what != Kind::Slow && !incident.is_mostly(Reason::is_undelivered);
+    let is_suspect = incident.blame == Blame::Application
+        && alarm.unknown.is_none()
+        && alarm.what != Kind::Slow
+        && !incident.is_mostly(Reason::is_undelivered);
     let workloads = &service.filter(|_| is_suspect)?.workloads;
     let is_own = |Edge { mesh, from, to }: &Edge| {
         let own = &alarm.service;
@@ -365,8 +376,8 @@ fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> 
             cause,
             ..
         } = &incident.alarm;
-        let is_passed_on =
-            matches!(incident.blame, Blame::Application | Blame::Deploy | Blame::Change | Blame::Unknown) && !incident.is_mostly(Reason::is_undelivered);
+        let is_passed_on = matches!(incident.blame, Blame::Application | Blame::Deploy | Blame::Change | Blame::Unknown)
+            && !incident.is_mostly(Reason::is_undelivered);
         let callers = service.filter(|_| is_passed_on)?.workloads.iter().map(|workload| Caller {
             zone: own.zone.clone(),
             namespace: own.namespace.clone(),
@@ -376,8 +387,12 @@ fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> 
         let fits = |index: &usize| {
             let other = &incidents[*index].alarm;
             // Neither an old alarm without calls nor an import's 404s explain calls that fail now.
-            let is_current = (other.unknown.is_none() || incident.alarm.unknown.is_some()) && (other.certain || other.what != Kind::Refused);
-            is_current && other.service != *own && other.since <= since + ROOT_LATER && (cause.is_none() || revision(cause) == revision(&other.cause))
+            let is_current =
+                (other.unknown.is_none() || incident.alarm.unknown.is_some()) && (other.certain || other.what != Kind::Refused);
+            is_current
+                && other.service != *own
+                && other.since <= since + ROOT_LATER
+                && (cause.is_none() || revision(cause) == revision(&other.cause))
         };
         let mut called = callers.flat_map(|caller| by_caller.get(&(mesh.as_str(), &caller)).cloned().unwrap_or_default());
         called.find(fits)

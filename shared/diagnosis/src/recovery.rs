@@ -102,15 +102,33 @@ pub struct Recovery {
 
 impl Recovery {
     pub fn of(evidence: &Evidence) -> Self {
-        Self { findings: evidence.findings.clone(), calls: evidence.calls.clone() }
+        Self {
+            findings: evidence.findings.clone(),
+            calls: evidence.calls.clone(),
+        }
     }
 
     /// Says whether the calls are as good as their baseline again.
     pub fn assess(&self, baseline: &Baseline) -> Assessment {
-        let Baseline { mesh, service, what, zone, since, .. } = baseline;
-        let mut accepted = self.findings.iter().flat_map(|window| &window.findings).flat_map(|zone| &zone.accepted);
+        let Baseline {
+            mesh,
+            service,
+            what,
+            zone,
+            since,
+            ..
+        } = baseline;
+        let mut accepted = self
+            .findings
+            .iter()
+            .flat_map(|window| &window.findings)
+            .flat_map(|zone| &zone.accepted);
         let is_accepted = accepted.any(|one| one.at > *since && one.covers(mesh, service));
-        let own = self.findings.iter().find(|window| window.zone == *zone).and_then(|window| window.findings.as_ref());
+        let own = self
+            .findings
+            .iter()
+            .find(|window| window.zone == *zone)
+            .and_then(|window| window.findings.as_ref());
         let degraded = own.iter().flat_map(|own| &own.edges).filter(|one| baseline.is_called_by(&one.edge));
         let degraded = degraded.filter(|one| one.troubles.iter().any(|trouble| trouble.kind == *what));
         let lasting = degraded.map(|one| match one.quiet_since {
@@ -130,7 +148,11 @@ impl Recovery {
             return Assessment::unknown(format!("the calls from zone {zone} are not known"));
         }
         let mut sum = Counts::default();
-        let flows = self.calls.iter().filter(|window| window.zone == *zone).flat_map(|window| &window.flows);
+        let flows = self
+            .calls
+            .iter()
+            .filter(|window| window.zone == *zone)
+            .flat_map(|window| &window.flows);
         for flow in flows.filter(|flow| flow.edge.mesh == *mesh && baseline.callers.contains(&flow.edge.from)) {
             if baseline.is_called_by(&flow.edge) {
                 sum.add_calls(&flow.counts);

@@ -422,7 +422,9 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
     fn a_request_to_the_outside_also_counts_for_its_host() {
         let host = "meshpassthrough_http_api.example.com_80";
         let totals = parse(&format!("ursa_calls.http.call.-  500 {host} passthrough: 3"));
-        let failed = totals.into_iter().map(|(name, mut total)| (total.since(&Total::default(), &name).failed(), name));
+        let failed = totals
+            .into_iter()
+            .map(|(name, mut total)| (total.since(&Total::default(), &name).failed(), name));
         assert_eq!(Vec::from_iter(failed), [host, PASSTHROUGH].map(|name| (3, name.to_owned())));
         assert_eq!(host_of_cluster(host).unwrap(), "api.example.com:80");
     }

@@ -108,7 +108,10 @@ pub fn describe_silence(at: u64, what: Kind, counts: &Counts) -> String {
 
 impl Alarm {
     pub fn extent_of_harm(&self) -> Harm {
-        Harm { what: self.what, share: self.share }
+        Harm {
+            what: self.what,
+            share: self.share,
+        }
     }
 
     pub fn key(&self) -> Key {

@@ -20,7 +20,11 @@ pub const MAX_PATH: usize = 256;
 /// Returns the format of the line for a call. `listener` names the destination of the listener's calls. An inbound logs the
 /// caller's address in place of the called host.
 pub fn format(listener: &str, is_http: bool) -> String {
-    let host = if listener.starts_with(outcome::INBOUND) { "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%" } else { outcome::HOST };
+    let host = if listener.starts_with(outcome::INBOUND) {
+        "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%"
+    } else {
+        outcome::HOST
+    };
     let (cluster, listener) = (outcome::CLUSTER, listener.replace('%', "%%"));
     let common =
         format!("{cluster}\t{listener}\t{host}\t%START_TIME(%s%3f)%\t%DURATION%\t%BYTES_RECEIVED%\t%BYTES_SENT%\t%RESPONSE_FLAGS%");
@@ -68,12 +72,7 @@ pub fn parse(line: &str) -> Option<Call> {
             let method = if method.is_empty() { "(malformed)" } else { method };
             (call.method, call.path) = (method.to_owned(), shortened(path));
             call.retries = attempts.parse().unwrap_or(0_u32).saturating_sub(1);
-            outcome::of_request(
-                flags,
-                call.grpc_status,
-                status,
-                outcome::is_routed(cluster, listener),
-            )
+            outcome::of_request(flags, call.grpc_status, status, outcome::is_routed(cluster, listener))
         }
         _ => return None,
     };

@@ -175,7 +175,10 @@ impl Counts {
     /// requests, and are left out.
     #[must_use]
     pub fn of_host(&self, name: &str) -> Self {
-        let host = self.hosts.iter().find(|host| host.protocol != Protocol::Http && host.to_string() == name);
+        let host = self
+            .hosts
+            .iter()
+            .find(|host| host.protocol != Protocol::Http && host.to_string() == name);
         host.map(Self::from).unwrap_or_default()
     }
 

@@ -49,7 +49,10 @@ pub struct Deploys(VecDeque<Deploy>);
 impl Deploys {
     /// Records one step, which names the instances that have started or ended at one time.
     pub fn add(&mut self, step: Deploy) {
-        let last = self.0.iter_mut().rfind(|one| one.workload == step.workload && one.mesh == step.mesh);
+        let last = self
+            .0
+            .iter_mut()
+            .rfind(|one| one.workload == step.workload && one.mesh == step.mesh);
         let goes_on = |last: &&mut Deploy| {
             step.at <= last.until + GAP && (last.started.is_empty() || step.started.is_empty() || last.version == step.version)
         };
@@ -64,7 +67,8 @@ impl Deploys {
             (last.version, last.is_new_version) = (step.version, step.is_new_version);
         }
         last.until = step.until;
-        last.ended.extend(step.ended.into_iter().filter(|name| !last.started.contains(name)));
+        last.ended
+            .extend(step.ended.into_iter().filter(|name| !last.started.contains(name)));
         last.started.extend(step.started);
         last.started.truncate(MAX_NAMES);
         last.ended.truncate(MAX_NAMES);
@@ -87,7 +91,13 @@ mod tests {
             let mut deploys = Deploys::default();
             for (at, step) in steps {
                 let [started, ended] = ['+', '-'].map(|sign| Vec::from_iter(step.strip_prefix(sign).map(str::to_owned)));
-                deploys.add(Deploy { at: *at, until: *at, started, ended, ..Deploy::default() });
+                deploys.add(Deploy {
+                    at: *at,
+                    until: *at,
+                    started,
+                    ended,
+                    ..Deploy::default()
+                });
             }
             deploys.recent(1000).any(|deploy| deploy.precedes(since))
         };

@@ -100,7 +100,10 @@ impl Callee {
 
     /// One host outside of the mesh, such as `api.example.com:443`. Only alarms name such a callee.
     pub fn host(name: String) -> Self {
-        Self { name, ..Self::passthrough() }
+        Self {
+            name,
+            ..Self::passthrough()
+        }
     }
 
     /// Whether this is a [`Callee::host`].

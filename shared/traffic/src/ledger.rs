@@ -226,13 +226,22 @@ impl Ledger {
                 true => (outside.insert(Caller::outside(&from.caller.zone)).clone(), None),
                 false => (from.caller.clone(), from.identity.as_ref()),
             };
-            let edge_to = |to| Edge { mesh: report.mesh.clone(), from: caller.clone(), to };
+            let edge_to = |to| Edge {
+                mesh: report.mesh.clone(),
+                from: caller.clone(),
+                to,
+            };
             if to.is_host() {
                 self.count_host(now, edge_to(to), &cluster.counts);
                 continue;
             }
             // The requests to an HTTP host come as a cluster of their own.
-            for host in cluster.counts.hosts.iter().filter(|host| host.protocol != Protocol::Http && !host.is_others()) {
+            for host in cluster
+                .counts
+                .hosts
+                .iter()
+                .filter(|host| host.protocol != Protocol::Http && !host.is_others())
+            {
                 self.count_host(now, edge_to(Callee::host(host.to_string())), &host.into());
             }
             let counts = Counts {

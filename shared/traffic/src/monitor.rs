@@ -165,7 +165,8 @@ impl Monitor {
             }
             self.watches.insert(edge, watch);
         }
-        self.watches.extend(before.into_iter().filter(|(edge, _)| self.last_calls.contains_key(edge)));
+        self.watches
+            .extend(before.into_iter().filter(|(edge, _)| self.last_calls.contains_key(edge)));
     }
 
     /// Starts and ends outages based on the ledger's newest counts. Returns whether a new outage began.
@@ -192,7 +193,10 @@ impl Monitor {
         self.outages.retain(|edge, outages| {
             outages.retain(|outage| {
                 let Trouble { kind, usual, .. } = outage.trouble;
-                let proof = ledger.recent(edge).and_then(|recent| outage.proof_of_end(recent, now)).map(Proof::Calls);
+                let proof = ledger
+                    .recent(edge)
+                    .and_then(|recent| outage.proof_of_end(recent, now))
+                    .map(Proof::Calls);
                 ends.extend(proof.map(|_| ((edge.clone(), kind), End { at: now, usual, proof })));
                 proof.is_none()
             });
@@ -215,7 +219,12 @@ impl Monitor {
                     _ => Outage::begin(kind, recent, baseline(watches.get(edge), edge, kind, last), now),
                 };
                 if let Some(mut new) = new.filter(|new| known.is_none() || new.is_total()) {
-                    let noticed = || watches.get(edge)?.troubles().find(|one| (one.kind, one.level) == (kind, Level::Alarm));
+                    let noticed = || {
+                        watches
+                            .get(edge)?
+                            .troubles()
+                            .find(|one| (one.kind, one.level) == (kind, Level::Alarm))
+                    };
                     if let Some(first) = known.map(|known| known.trouble).or_else(noticed) {
                         (new.trouble.since, new.trouble.usual) = (first.since, first.usual);
                     }
@@ -338,10 +347,15 @@ impl Monitor {
             edges: edges.collect(),
             changes,
             failing,
-            new_edges: self.watches.iter().filter(|(edge, watch)| watch.is_new() && !edge.to.is_host() && wanted(edge)).count(),
+            new_edges: self
+                .watches
+                .iter()
+                .filter(|(edge, watch)| watch.is_new() && !edge.to.is_host() && wanted(edge))
+                .count(),
             unreachable_zones: Vec::new(),
- ended: self.ended(&wanted), accepted: self.accepted.clone(), deploys: self.deploys.recent(now).cloned().collect(),
+            ended: self.ended(&wanted),
+            accepted: self.accepted.clone(),
+            deploys: self.deploys.recent(now).cloned().collect(),
         }
     }
 }
-

@@ -100,7 +100,11 @@ impl<'a> Counter<'a> {
             // For an instance in another zone, `host` is an SNI, and its first label is the instance's id.
             let host = if host.contains(':') { host } else { host.split('.').next()? };
             let outcome = Outcome::SuspectInstance(host.to_owned());
-            return (is_service(called) && !host.is_empty()).then_some(Self { called, cluster: called, outcome });
+            return (is_service(called) && !host.is_empty()).then_some(Self {
+                called,
+                cluster: called,
+                outcome,
+            });
         }
         let (protocol, tag) = name.strip_prefix(CALLS.0)?.split_once(".call.")?;
         let fields: Vec<&str> = tag.split(' ').collect();
@@ -136,7 +140,10 @@ pub(crate) fn is_routed(cluster: &str, listener: &str) -> bool {
 
 /// Returns the inbound in the name of a statistic, if that statistic is `wanted`: [`OPENED`] or [`TIME`].
 pub fn inbound_of<'a>(name: &'a str, wanted: &str) -> Option<&'a str> {
-    name.strip_prefix(CALLS.0)?.strip_prefix('.')?.strip_prefix(wanted)?.strip_prefix(".at.")
+    name.strip_prefix(CALLS.0)?
+        .strip_prefix('.')?
+        .strip_prefix(wanted)?
+        .strip_prefix(".at.")
 }
 
 pub(crate) fn has(flags: &str, wanted: &[&str]) -> bool {

@@ -98,7 +98,11 @@ impl Query {
         let account = self.accounts.get(from).unwrap_or(&from.workload);
         is(&self.mesh, [mesh, mesh])
             && is(&self.zone, [&from.zone, &to.zone])
-            && (is(&self.service, [&from.workload, &to.name]) || self.service.as_ref().is_some_and(|name| name == account || to.is_host() && name == PASSTHROUGH))
+            && (is(&self.service, [&from.workload, &to.name])
+                || self
+                    .service
+                    .as_ref()
+                    .is_some_and(|name| name == account || to.is_host() && name == PASSTHROUGH))
             && is(&self.from, [&from.workload, account])
             && self.to.as_deref().is_none_or(is_callee)
     }

@@ -269,8 +269,19 @@ mod tests {
         ] {
             let (mut pool, mut sum) = (Pool::default(), Counts::default());
             for (sent_bytes, received_bytes, waiting) in [[(80, 200, usually_waiting); 10], [(sent, 0, waiting); 10]].concat() {
-                let mut counts = Counts { sent_bytes, received_bytes, ..Counts::default() };
-                pool.judge(&mut counts, Reading { seconds: 2.0, open: open.into(), brief: 0 });
+                let mut counts = Counts {
+                    sent_bytes,
+                    received_bytes,
+                    ..Counts::default()
+                };
+                pool.judge(
+                    &mut counts,
+                    Reading {
+                        seconds: 2.0,
+                        open: open.into(),
+                        brief: 0,
+                    },
+                );
                 if pool.needs_sockets() {
                     pool.take_sockets(open, waiting);
                 }

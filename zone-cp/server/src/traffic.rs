@@ -17,9 +17,9 @@ use metrics::Calls;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
+use tracing::{debug, info, warn};
 use ursa_model::{Kind, Kri, Resource, Timestamp, ZoneName, kind::dataplane::Dataplane, labels};
 use ursa_policy::Parsed;
-use tracing::{debug, info, warn};
 use ursa_runtime::{CancellationToken, error::Chain, heartbeat, lease::within};
 use ursa_state::GlobalRevision;
 use ursa_state::events::{Recorder, Subject};
@@ -291,7 +291,9 @@ impl Traffic {
         let window = if query.alarms {
             // Without the stored alarms, the answer would say that all is well.
             let has_recalled = async { self.has_recalled.subscribe().wait_for(|has| *has).await.is_ok() };
-            within(RECALLING, has_recalled).await.map_err(|_| missing("it is still reading its history".to_owned()))?;
+            within(RECALLING, has_recalled)
+                .await
+                .map_err(|_| missing("it is still reading its history".to_owned()))?;
             if let (true, Some(mesh), Some(to)) = (query.accept, query.mesh.clone(), &query.to) {
                 let (service, at) = (to.name.clone(), seconds());
                 self.lookout.lock().accept(Acceptance { mesh, service, at });

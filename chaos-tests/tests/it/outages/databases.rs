@@ -28,9 +28,10 @@ const PERIOD: Duration = Duration::from_millis(500);
 type Query = fn(u32) -> Option<&'static str>;
 
 /// Each service, with its pool's size, the caller's timeout in seconds, and the query of each connection during the outage.
-const ROWS: [(&str, u32, u64, Query); 5] = [
+const ROWS: [(&str, u32, u64, Query); 6] = [
     ("hung", 4, 3, |_| Some(LOCKED)),
     ("hung-without-timeout", 30, 900, |_| Some(LOCKED)),
+    ("hung-at-once", 3, 900, |_| Some(LOCKED)),
     ("slow", 4, 900, |_| Some("select pg_sleep(2)")),
     ("idle", 4, 3, |_| None),
     ("long-query", 4, 900, |connection| (connection == 0).then_some(LOCKED)),
@@ -162,7 +163,7 @@ async fn a_hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_r
         .await
         .unwrap();
     mesh.fail("api", 1, |_| Fault::Delay(Duration::from_millis(25)));
-    let http = east.run(Caller::start(Protocol::Http1, (CALLER, 20_005).into())).await;
+    let http = east.run(Caller::start(Protocol::Http1, (CALLER, 20_006).into())).await;
     let _calls = [(); 3].map(|()| http.call_steadily(Call::default(), PERIOD));
     let (is_outage, answers) = (watch::Sender::new(false), ROWS.map(|_| Arc::new(AtomicUsize::new(0))));
     for (port, (row, (_, size, ..))) in (20_000..).zip(ROWS.into_iter().enumerate()) {
@@ -182,6 +183,7 @@ async fn a_hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_r
     let expected = [
         ("hung", "gave up"),
         ("hung-without-timeout", "got nothing back"),
+        ("hung-at-once", "got nothing back"),
         ("api", "is slow"),
     ];
     until_right("each outage has its alarm", async || {
@@ -202,6 +204,7 @@ async fn a_hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_r
     for (service, should_work, words) in [
         ("hung", false, "gave up"),
         ("hung-without-timeout", false, "nothing back"),
+        ("hung-at-once", false, "nothing back"),
         ("slow", true, "cannot see inside"),
     ] {
         let (works, why) = mesh.clouds.ursactl(&["why", "shop", service]).await.unwrap();
@@ -219,7 +222,7 @@ async fn a_hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_r
     let events = mesh.global().get("/events?reason=CallsFail").await.unwrap();
     let events = Vec::from_iter(items(&events, "items").iter().map(|event| event["message"].to_string()));
     assert!(
-        events.len() == 2 && events.iter().all(|message| message.contains("hung")),
+        events.len() == 3 && events.iter().all(|message| message.contains("hung")),
         "{events:?}"
     );
 }

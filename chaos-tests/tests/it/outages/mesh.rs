@@ -131,8 +131,13 @@ pub fn service_ref(name: &str) -> Value {
 impl Mesh {
     /// Starts the control planes and the zone ingress, with a permission that allows all calls. Skips the test if a program is missing.
     pub async fn start() -> Option<Self> {
+        Self::with_nodes(1).await
+    }
+
+    /// Like [`Mesh::start`], with this many nodes of the global control plane.
+    pub async fn with_nodes(nodes: usize) -> Option<Self> {
         let data = tempfile::tempdir().unwrap();
-        let mut clouds = crate::clouds::clouds(&data, 1)?;
+        let mut clouds = crate::clouds::clouds(&data, nodes)?;
         clouds.start_global(port::KDS).await.unwrap();
         let allow = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default"}}]);
         let permission = resource("MeshTrafficPermission", "all", json!({"rules": [{"default": {"allow": allow}}]}));
@@ -281,7 +286,7 @@ impl Mesh {
     }
 }
 
-fn outbound_to(service: &str, column: Column, address: SocketAddr) -> Value {
+pub fn outbound_to(service: &str, column: Column, address: SocketAddr) -> Value {
     let mut backend = service_ref(service);
     backend["port"] = column.port.into();
     json!({"address": address.ip(), "port": address.port(), "backendRef": backend})

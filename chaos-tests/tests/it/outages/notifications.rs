@@ -2,6 +2,7 @@
 use http::Method;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
 use ursa_harness::clouds::{node_name, proxies::resource};
 use ursa_test_kit::{wait, webhook::Webhook, workloads::Server};
 
@@ -9,25 +10,37 @@ use super::applications::error;
 use super::mesh::Mesh;
 
 /// Restarts the global control plane with a webhook as its receiver.
-async fn add_chat(mesh: &mut Mesh) -> Webhook {
-    let (clouds, name) = (&mut mesh.clouds, node_name(1));
-    let (chat, file) = (
-        clouds.nodes[0].run(Webhook::start()).await,
-        clouds.paths.data.join(format!("{name}.yaml")),
-    );
-    let mut config: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-    config["notifications"] = json!({"interval": "2s", "settle": "4s", "receivers": {"chat": {"type": "slack", "url": chat.url}}});
-    std::fs::write(file, config.to_string()).unwrap();
-    clouds.signal(&name, Signal::SIGTERM).unwrap().wait().await.unwrap();
-    clouds.start_node(1).await.unwrap();
-    clouds.leader().await.unwrap();
+pub async fn add_chat(mesh: &mut Mesh, settle: &str) -> Webhook {
+    let clouds = &mut mesh.clouds;
+    let chat = clouds.nodes[0].run(Webhook::start()).await;
+    let address: std::net::SocketAddr = chat.url.split('/').nth(2).unwrap().parse().unwrap();
+    for id in 1..=clouds.nodes.len() {
+        // The webhook listens on the loopback of the first node's host.
+        if id > 1 {
+            let (host, first) = (&clouds.nodes[id - 1], clouds.nodes[0].clone());
+            let listener = host.run(TcpListener::bind(address)).await.unwrap();
+            tokio::spawn(async move {
+                while let Ok((mut from, _)) = listener.accept().await {
+                    let mut to = first.run(TcpStream::connect(address)).await.unwrap();
+                    tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+                }
+            });
+        }
+        let file = clouds.paths.data.join(format!("{}.yaml", node_name(id)));
+        let mut config: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+        config["notifications"] = json!({"interval": "2s", "settle": settle, "receivers": {"chat": {"type": "slack", "url": chat.url}}});
+        std::fs::write(file, config.to_string()).unwrap();
+        clouds.signal(&node_name(id), Signal::SIGTERM).unwrap().wait().await.unwrap();
+        clouds.start_node(id).await.unwrap();
+        clouds.leader().await.unwrap();
+    }
     chat
 }
 
 #[tokio::test]
 async fn a_chain_of_failures_is_one_message_and_a_rollback_is_another() {
     let Some(mut mesh) = Mesh::start().await else { return };
-    let chat = add_chat(&mut mesh).await;
+    let chat = add_chat(&mut mesh, "4s").await;
     mesh.add_service("last", 1).await;
     mesh.add_instance("middle", Some("last")).await;
     mesh.call(&["middle"], 1, 5).await;

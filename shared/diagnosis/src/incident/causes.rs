@@ -20,7 +20,10 @@ pub struct Deploy {
 
 /// Returns advice about the application that fits the way in which the calls end.
 pub(super) fn advice(incident: &Incident) -> String {
-    let service = Callee { zone: String::new(), ..incident.alarm.service.clone() };
+    let service = Callee {
+        zone: String::new(),
+        ..incident.alarm.service.clone()
+    };
     // The called sidecar answers so if the application does not.
     let is_unavailable = |reason| matches!(reason, Reason::Status(503) | Reason::GrpcStatus(14) | Reason::Closed);
     if incident.alarm.what == Kind::Slow {
@@ -41,16 +44,30 @@ pub(super) fn explain_by_deploy(incident: &mut Incident, service: Option<&Servic
         let is_behind = service.is_some_and(|service| service.workloads.contains(&workload.workload));
         is_behind && (mesh, &workload.zone, &workload.namespace) == (&alarm.mesh, &called.zone, &called.namespace)
     };
-    let mut all = evidence.findings.iter().flat_map(|zone| &zone.findings).flat_map(|zone| &zone.deploys);
-    let Some(deploy) = all.rfind(|deploy| is_own(deploy) && deploy.precedes(alarm.since)) else { return false };
-    let version = if deploy.version.is_empty() { String::new() } else { format!(" (version {})", deploy.version) };
+    let mut all = evidence
+        .findings
+        .iter()
+        .flat_map(|zone| &zone.findings)
+        .flat_map(|zone| &zone.deploys);
+    let Some(deploy) = all.rfind(|deploy| is_own(deploy) && deploy.precedes(alarm.since)) else {
+        return false;
+    };
+    let version = if deploy.version.is_empty() {
+        String::new()
+    } else {
+        format!(" (version {})", deploy.version)
+    };
     let event = match &deploy.ended {
         ended if ended.is_empty() => "started".to_owned(),
         ended if *ended == deploy.started => "started again".to_owned(),
         ended => format!("replaced {}", listed(ended)),
     };
     let reason = format!("this began when {}{version} {event}", listed(&deploy.started));
-    incident.explain(Blame::Deploy, &reason, format!("If that was a deploy, roll it back. {}", advice(incident)));
+    incident.explain(
+        Blame::Deploy,
+        &reason,
+        format!("If that was a deploy, roll it back. {}", advice(incident)),
+    );
     incident.deploy = Some(Deploy {
         at: Timestamp(deploy.at.saturating_mul(1000)).rfc3339(),
         instances: deploy.started.clone(),
@@ -64,13 +81,24 @@ pub(super) fn explain_by_host(incident: &mut Incident) -> bool {
     let alarm = &incident.alarm;
     let hosts = match alarm.service.is_host() {
         true => alarm.service.name.clone(),
-        false => listed(alarm.counts.hosts.iter().filter(|host| host.failed > 0 || host.blocked > 0).map(ToString::to_string)),
+        false => listed(
+            alarm
+                .counts
+                .hosts
+                .iter()
+                .filter(|host| host.failed > 0 || host.blocked > 0)
+                .map(ToString::to_string),
+        ),
     };
     if hosts.is_empty() {
         return false;
     }
     let callers = listed(alarm.callers.iter().map(|caller| format!("{caller} in {}", caller.zone)));
     let reason = format!("the calls go from {callers} to {hosts}, outside of the mesh");
-    incident.explain(Blame::Outside, &reason, format!("Check that server, and the network to it. {}", incident.why_command()));
+    incident.explain(
+        Blame::Outside,
+        &reason,
+        format!("Check that server, and the network to it. {}", incident.why_command()),
+    );
     true
 }

@@ -19,13 +19,18 @@ use crate::{
     why::{
         MeshState,
         authorizers::{self, Asked},
-        calls,
-        lets_all_in,
+        calls, lets_all_in,
     },
 };
 
 /// The policies, beside permissions, that can answer a request with a denial.
-const DENYING: [Kind; 5] = [Kind::MeshJWT, Kind::MeshRateLimit, Kind::MeshGlobalRateLimit, Kind::MeshFaultInjection, Kind::MeshProxyPatch];
+const DENYING: [Kind; 5] = [
+    Kind::MeshJWT,
+    Kind::MeshRateLimit,
+    Kind::MeshGlobalRateLimit,
+    Kind::MeshFaultInjection,
+    Kind::MeshProxyPatch,
+];
 /// Maximum number of an alarm's edges whose permissions are checked. The mesh may deny the calls of an alarm with more.
 const MAX_CHECKED: usize = 32;
 
@@ -55,7 +60,7 @@ impl<'a> Paths<'a> {
             state: OnceCell::new(),
             by_workload: OnceCell::new(),
             survey: OnceCell::new(),
- asking: OnceCell::new(),
+            asking: OnceCell::new(),
         };
         let meshes: BTreeSet<&str> = edges.map(|degraded| degraded.edge.mesh.as_str()).collect();
         meshes.into_iter().map(|mesh| (mesh, new(mesh))).collect()
@@ -97,8 +102,11 @@ impl<'a> Paths<'a> {
 
     fn asking(&self) -> &[Arc<Resource>] {
         self.asking.get_or_init(|| {
-            let all = [Kind::MeshTrafficPermission, Kind::Rollout].into_iter().flat_map(|kind| self.evidence.catalog.list_in(kind, self.mesh));
-            all.filter(|resource| resource.spec.value().to_string().contains("\"externalAuth\"")).collect()
+            let all = [Kind::MeshTrafficPermission, Kind::Rollout]
+                .into_iter()
+                .flat_map(|kind| self.evidence.catalog.list_in(kind, self.mesh));
+            all.filter(|resource| resource.spec.value().to_string().contains("\"externalAuth\""))
+                .collect()
         })
     }
 

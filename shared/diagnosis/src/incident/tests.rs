@@ -61,7 +61,7 @@ fn outage(mesh: &Mesh, unchanged: u64, kind: Kind, reason: Reason) -> Evidence {
     let findings = Findings {
         edges: vec![DegradedEdge {
             last_bad: None,
- quiet_since: None,
+            quiet_since: None,
             edge,
             troubles: vec![trouble],
             health: Health::of_outage(since, since, since + 60),
@@ -405,9 +405,15 @@ fn refusals_are_an_alarm_only_if_the_mesh_may_have_made_them() {
         (Some((Type::MeshRateLimit, limit.unwrap())), 404, false),
     ] {
         let mut mesh = Mesh::new();
-        policy.into_iter().for_each(|(kind, spec)| mesh.store(kind, "x", Labels::new(), spec));
+        policy
+            .into_iter()
+            .for_each(|(kind, spec)| mesh.store(kind, "x", Labels::new(), spec));
         let found = incident(&mesh, revision(&mesh), Reason::Status(status));
-        assert_eq!((found.is_acute(), found.advice.contains("tap backend --failed")), (is_alarm, !is_alarm), "{found:?}");
+        assert_eq!(
+            (found.is_acute(), found.advice.contains("tap backend --failed")),
+            (is_alarm, !is_alarm),
+            "{found:?}"
+        );
     }
 }
 
@@ -419,7 +425,10 @@ fn an_alarm_that_its_zone_has_forgotten_is_over_only_after_good_calls() {
     let baseline = of(&evidence).alarms[0].baselines().remove(0);
     let verdict = |evidence: &Evidence| crate::Verdict::from(&crate::recovery::Recovery::of(evidence).assess(&baseline));
     findings(&mut evidence).edges[0].quiet_since = Some(14 * 3600 + 120);
-    assert_eq!(of(&evidence).alarms[0].assessment(), Assessment::unknown("no call since 14:02:00 UTC; the last 600 failed"));
+    assert_eq!(
+        of(&evidence).alarms[0].assessment(),
+        Assessment::unknown("no call since 14:02:00 UTC; the last 600 failed")
+    );
     let edge = findings(&mut evidence).edges.remove(0).edge;
     for (caller, requests, status_5xx, expected) in [
         ("frontend", 0, 0, crate::Verdict::Unknown),
@@ -427,9 +436,16 @@ fn an_alarm_that_its_zone_has_forgotten_is_over_only_after_good_calls() {
         ("frontend", 100, 10, crate::Verdict::Failed),
         ("frontend", 100, 1, crate::Verdict::Ok),
     ] {
-        let mut flow = ursa_traffic::ledger::Flow { edge: edge.clone(), ..Default::default() };
+        let mut flow = ursa_traffic::ledger::Flow {
+            edge: edge.clone(),
+            ..Default::default()
+        };
         (flow.edge.from.workload, flow.counts.requests, flow.counts.status_5xx) = (caller.to_owned(), requests, status_5xx);
-        evidence.calls = vec![Window { zone: "east".to_owned(), flows: vec![flow], ..Window::default() }];
+        evidence.calls = vec![Window {
+            zone: "east".to_owned(),
+            flows: vec![flow],
+            ..Window::default()
+        }];
         assert_eq!(verdict(&evidence), expected, "{caller}: {status_5xx} of {requests}");
     }
 }

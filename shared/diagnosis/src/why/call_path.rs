@@ -122,7 +122,9 @@ pub(super) fn gateway(call: &Call<'_>, target: &Target<'_>) -> Option<Finding> {
         false => Finding::disconnected(
             Step::Gateway,
             format!("No egress of zone {zone} is connected: {names}"),
-            "Start it again", state, &target.proxies
+            "Start it again",
+            state,
+            &target.proxies,
         ),
         true => Finding::ok(
             Step::Gateway,
@@ -166,7 +168,9 @@ fn ingress(call: &Call<'_>, zone: &str) -> Finding {
         return Finding::disconnected(
             Step::Gateway,
             format!("No ingress of zone {zone} is connected: {names}"),
-            "Start it again", state, &ingresses
+            "Start it again",
+            state,
+            &ingresses,
         );
     }
     let addresses = listed(addresses.iter().map(String::as_str));

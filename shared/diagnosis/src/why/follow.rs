@@ -35,8 +35,16 @@ pub(crate) fn lets_all_in(state: &MeshState<'_>, survey: &Survey, edge: &ursa_tr
         return permission::lets_outside_in(state, &edge.to);
     }
     // A gateway has guards of its own.
-    let Some((caller, port)) = state.ends_of(edge).filter(|(caller, _)| state.matched(caller).gateway.is_none()) else { return false };
-    let call = Call { state, survey, reports: &ZoneReports::default(), caller, is_check: false };
+    let Some((caller, port)) = state.ends_of(edge).filter(|(caller, _)| state.matched(caller).gateway.is_none()) else {
+        return false;
+    };
+    let call = Call {
+        state,
+        survey,
+        reports: &ZoneReports::default(),
+        caller,
+        is_check: false,
+    };
     let mut findings = call.reach(&port, &Request::default()).findings;
     findings.retain(|finding| matches!(finding.step, Step::Zone | Step::Permission | Step::Configuration));
     findings.iter().any(|finding| finding.step == Step::Permission) && findings.iter().all(|finding| finding.verdict == Verdict::Ok)

@@ -127,8 +127,13 @@ impl<'a> MeshState<'a> {
     /// Whether a proxy disconnected so long ago that the newest reported calls were made afterwards.
     pub(super) fn has_left_long_ago(&self, proxy: &Resource) -> bool {
         const LONG_AGO_MS: u64 = 15_000;
-        let Connection::Offline(since) = self.connection(proxy) else { return false };
-        since.as_deref().and_then(Timestamp::parse_rfc3339).is_none_or(|since| since.0 + LONG_AGO_MS <= self.now.0)
+        let Connection::Offline(since) = self.connection(proxy) else {
+            return false;
+        };
+        since
+            .as_deref()
+            .and_then(Timestamp::parse_rfc3339)
+            .is_none_or(|since| since.0 + LONG_AGO_MS <= self.now.0)
     }
 
     /// Whether a proxy's Envoy binds its outbounds to the virtual IPs of services.

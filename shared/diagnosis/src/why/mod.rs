@@ -34,8 +34,8 @@ mod guards;
 mod identity;
 mod mesh;
 mod name;
-pub mod pair;
 mod outside;
+pub mod pair;
 mod permission;
 mod request;
 mod routes;
@@ -135,7 +135,7 @@ impl Finding {
             decides: verdict == Verdict::Unknown,
             is_retried: false,
             is_by_name: false,
- is_only_disconnected: false,
+            is_only_disconnected: false,
         }
     }
 
@@ -238,7 +238,11 @@ impl Explanation {
     pub fn weigh(&mut self, newest_calls: &crate::Assessment) {
         // The calls prove nothing about one path, and the permissions of disconnected proxies were not checked.
         let names_path = self.ends.as_ref().is_some_and(|ends| ends.names_path);
-        for step in self.steps.iter_mut().filter(|step| step.is_only_disconnected && newest_calls.is_good()) {
+        for step in self
+            .steps
+            .iter_mut()
+            .filter(|step| step.is_only_disconnected && newest_calls.is_good())
+        {
             *step = Finding::new(
                 step.step,
                 if names_path { Verdict::Unknown } else { Verdict::Warning },

@@ -4,14 +4,22 @@ use std::net::IpAddr;
 
 use ursa_model::{
     Kind, ResourceKey,
-    kind::{dataplane::Dataplane, mesh, mesh_passthrough::{Conf, Match, MatchType, Mode, Protocol, parse_network}},
+    kind::{
+        dataplane::Dataplane,
+        mesh,
+        mesh_passthrough::{Conf, Match, MatchType, Mode, Protocol, parse_network},
+    },
     labels,
     proxy_faults::CAPTURES_ALL,
 };
 use ursa_policy::Parsed;
 use ursa_traffic::{Callee, Edge, outcome::PASSTHROUGH};
 
-use super::{CallEndpoints, Finding, Step, mesh::{MeshState, listed}, name::ParsedName};
+use super::{
+    CallEndpoints, Finding, Step,
+    mesh::{MeshState, listed},
+    name::ParsedName,
+};
 use crate::evidence;
 
 /// The host that the user asks about.
@@ -33,7 +41,9 @@ fn contains((network, bits): (IpAddr, u32), address: IpAddr) -> bool {
 
 impl Host {
     fn parse(text: &str) -> Option<Self> {
-        let ParsedName { kind: None, host, port } = ParsedName::parse(text) else { return None };
+        let ParsedName { kind: None, host, port } = ParsedName::parse(text) else {
+            return None;
+        };
         Some(Self {
             address: host.trim_matches(['[', ']']).parse().ok(),
             name: host,
@@ -48,7 +58,13 @@ impl Host {
 
     /// Whether an entry allows the call. `None` if that depends on the address of a name.
     fn is_allowed_by(&self, entry: &Match) -> Option<bool> {
-        let differs = |is_tls| if is_tls { entry.protocol.is_http() } else { entry.protocol == Protocol::Tls };
+        let differs = |is_tls| {
+            if is_tls {
+                entry.protocol.is_http()
+            } else {
+                entry.protocol == Protocol::Tls
+            }
+        };
         if entry.port.is_some_and(|port| port != self.port) || self.is_tls.is_some_and(differs) {
             return Some(false);
         }
@@ -99,9 +115,13 @@ pub(super) fn explain(state: &MeshState<'_>, caller: &Parsed<Dataplane>, text: &
     let advice = "Allow it in `appendMatch` of a MeshPassthrough, or write a MeshExternalService";
     let blocked = |rest: String| Finding::failed(Step::Permission, message(&rest), advice);
     let finding = match (conf.as_ref().map(Conf::mode), allowing) {
-        (None, _) if stored.is_some_and(|stored| mesh::is_closed(&stored.labels)) => blocked(format!("the Mesh has the label {}: closed", mesh::OUTBOUND)),
+        (None, _) if stored.is_some_and(|stored| mesh::is_closed(&stored.labels)) => {
+            blocked(format!("the Mesh has the label {}: closed", mesh::OUTBOUND))
+        }
         (None, _) => Finding::ok(Step::Permission, message(&format!("no MeshPassthrough limits {name}"))),
-        (Some(Mode::All), _) | (Some(Mode::Matched), Some(_)) => Finding::ok(Step::Permission, message(&format!("MeshPassthrough {policies} allows it"))),
+        (Some(Mode::All), _) | (Some(Mode::Matched), Some(_)) => {
+            Finding::ok(Step::Permission, message(&format!("MeshPassthrough {policies} allows it")))
+        }
         (Some(Mode::Matched), None) if entries.iter().any(|entry| host.is_allowed_by(entry).is_none()) => {
             let rest = format!("MeshPassthrough {policies} allows this port only at some addresses");
             Finding::unknown(Step::Permission, message(&rest), "Ask again with the host's address")
@@ -109,14 +129,24 @@ pub(super) fn explain(state: &MeshState<'_>, caller: &Parsed<Dataplane>, text: &
         (Some(_), _) => blocked(format!("MeshPassthrough {policies} does not allow it")),
     };
     // Requests count for the entry that allows them.
-    let of_entry = |entry: &Match| format!("{}:{}", entry.value, entry.port.map_or_else(|| "*".to_owned(), |port| port.to_string()));
+    let of_entry = |entry: &Match| {
+        format!(
+            "{}:{}",
+            entry.value,
+            entry.port.map_or_else(|| "*".to_owned(), |port| port.to_string())
+        )
+    };
     let counted_as = allowing.filter(|entry| entry.protocol.is_http()).map_or(title, of_entry);
     let ends = (!finding.has_failed()).then(|| CallEndpoints {
         caller: caller.resource.clone(),
         cluster: PASSTHROUGH.to_owned(),
         backends: Vec::new(),
         called: None,
-        edge: Edge { mesh: state.mesh.to_owned(), from: evidence::caller(&caller.resource), to: Callee::host(counted_as) },
+        edge: Edge {
+            mesh: state.mesh.to_owned(),
+            from: evidence::caller(&caller.resource),
+            to: Callee::host(counted_as),
+        },
         timeouts: String::new(),
         limits: String::new(),
         names_path: false,

@@ -253,8 +253,13 @@ fn decide(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &
 
 /// Whether no permission of a service's proxies denies a request of a caller without an identity.
 pub(super) fn lets_outside_in(state: &MeshState<'_>, port: &ursa_traffic::Callee) -> bool {
-    let Some(service) = state.port_of(port).and_then(|port| port.destination.service()) else { return false };
-    let behind = state.proxies.iter().filter(|proxy| is_behind(&service.resource, &service.spec.selector, &proxy.resource));
+    let Some(service) = state.port_of(port).and_then(|port| port.destination.service()) else {
+        return false;
+    };
+    let behind = state
+        .proxies
+        .iter()
+        .filter(|proxy| is_behind(&service.resource, &service.spec.selector, &proxy.resource));
     behind.take(MAX_PROXIES).all(|proxy| {
         let matched = state.matched(proxy);
         let mut all = matched.inbound.keys().flat_map(|section| rules(&matched, section));

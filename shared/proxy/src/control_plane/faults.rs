@@ -22,8 +22,8 @@ use ursa_runtime::{CancellationToken, heartbeat};
 
 use self::address::OwnAddress;
 use self::application::{Application, Fault};
-use super::sockets;
 use super::client::Client;
+use super::sockets;
 use crate::admin::{self, Admin};
 use crate::readiness::Phase;
 use crate::token::Token;

@@ -122,7 +122,9 @@ impl State {
         let listeners = admin.get("/listeners").await?;
         let listeners = String::from_utf8_lossy(&listeners);
         for (name, pool) in self.pools.iter_mut().filter(|(_, pool)| pool.needs_sockets()) {
-            let own = listeners.lines().filter(|line| line.split(['@', ':']).next() == Some(name.as_str()));
+            let own = listeners
+                .lines()
+                .filter(|line| line.split(['@', ':']).next() == Some(name.as_str()));
             // Both a listener's name and an IPv6 address can contain `::`.
             let addresses = own.filter_map(|line| line.get(line.rfind("::[").or_else(|| line.rfind("::"))? + 2..)?.parse().ok());
             let clients: std::io::Result<Vec<_>> = addresses.map(sockets::clients_of).collect();

@@ -140,7 +140,13 @@ async fn accept(call: Call) -> Answer<AcceptedCalls> {
     let (mesh, name) = (call.mesh()?, call.param("name").to_owned());
     let wanted = Query {
         mesh: Some(mesh.to_owned()),
-        to: Some(Callee { name: name.clone(), ..Callee::default() }.into()),
+        to: Some(
+            Callee {
+                name: name.clone(),
+                ..Callee::default()
+            }
+            .into(),
+        ),
         alarms: true,
         accept: true,
         ..Query::default()
@@ -150,7 +156,10 @@ async fn accept(call: Call) -> Answer<AcceptedCalls> {
         let mut accepted = window.findings.iter().flat_map(|findings| &findings.accepted);
         match accepted.any(|one| one.service == name) {
             true => zones.push(window.zone),
-            false => missing.push(Missing { zone: window.zone, reason: "its control plane is older than 0.6".to_owned() }),
+            false => missing.push(Missing {
+                zone: window.zone,
+                reason: "its control plane is older than 0.6".to_owned(),
+            }),
         }
     }
     ok(&AcceptedCalls { zones, missing })

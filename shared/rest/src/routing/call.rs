@@ -212,9 +212,9 @@ impl Call {
             Right::OnService(access) => self.require(
                 &[self.on_path(access, Kind::MeshService)],
                 match access {
- Access::Tap => "the single calls of this service, which need the access TAP",
- _ => "the alarms of this service, which need the access UPDATE to its MeshService",
- },
+                    Access::Tap => "the single calls of this service, which need the access TAP",
+                    _ => "the alarms of this service, which need the access UPDATE to its MeshService",
+                },
             )?,
             Right::ReadKind(kind) => self.require_read(kind)?,
             Right::WriteKind(kind) => self.require_write(kind)?,

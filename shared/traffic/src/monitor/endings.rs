@@ -80,7 +80,11 @@ impl Monitor {
             })
         };
         let edges = Vec::from_iter(self.last_calls.keys().chain(ended).filter_map(remember).take(MAX_REMEMBERED));
-        (!edges.is_empty()).then(|| Memory { edges, accepted: self.accepted.clone(), deploys: self.deploys.clone() })
+        (!edges.is_empty()).then(|| Memory {
+            edges,
+            accepted: self.accepted.clone(),
+            deploys: self.deploys.clone(),
+        })
     }
 
     /// Takes over the alarms of an earlier process. Their baselines replace those from [`Monitor::recall`].
@@ -89,7 +93,8 @@ impl Monitor {
         for one in memory.edges {
             let edge = Arc::new(one.edge);
             ledger.recall(now, edge.clone());
-            self.ends.extend(one.ends.into_iter().map(|(kind, end)| ((edge.clone(), kind), end)));
+            self.ends
+                .extend(one.ends.into_iter().map(|(kind, end)| ((edge.clone(), kind), end)));
             self.last_calls.extend(one.last_calls.map(|last| (edge.clone(), last)));
             if !one.outages.is_empty() {
                 self.outages.insert(edge.clone(), one.outages);
@@ -153,7 +158,9 @@ impl Monitor {
         for edge in degraded {
             let troubles = self.troubles_of(&edge);
             let last = self.last_calls.entry(edge.clone()).or_default();
-            let newest = ledger.recent(&edge).and_then(|recent| recent.steps.iter().rfind(|step| step.counts.has_news()));
+            let newest = ledger
+                .recent(&edge)
+                .and_then(|recent| recent.steps.iter().rfind(|step| step.counts.has_news()));
             if let Some(at) = newest.map(|step| step.begin).filter(|at| *at > last.at) {
                 let since = troubles.iter().map(|trouble| trouble.since).min().unwrap_or(0);
                 (last.at, last.counts) = (at, ledger.counts(&edge, at, at.saturating_sub(since).min(MINUTE)));
@@ -177,7 +184,10 @@ impl Monitor {
     /// Drops the trouble of a caller's sum of outside calls, if one host has an alarm for the same failures or is about to get one.
     pub(super) fn leave_to_hosts(&mut self, now: u64, ledger: &Ledger) {
         for (host, _) in ledger.with_bad_calls(now).filter(|(edge, _)| edge.to.is_host()) {
-            let sum = Arc::new(Edge { to: Callee::passthrough(), ..Edge::clone(host) });
+            let sum = Arc::new(Edge {
+                to: Callee::passthrough(),
+                ..Edge::clone(host)
+            });
             let (own, all) = (ledger.counts(host, now, MINUTE), ledger.counts(&sum, now, MINUTE));
             // Blocked calls stay with the sum, whose alarm names the MeshPassthrough that has changed.
             if own.failed() + own.refused() == 0 || all.calls_with(|reason| reason == Reason::NoRoute) > own.failed() {
@@ -197,8 +207,18 @@ impl Monitor {
     pub(super) fn ended(&self, wanted: impl Fn(&Edge) -> bool) -> Vec<Ended> {
         let mut ends = Vec::from_iter(self.ends.iter().filter(|((edge, _), _)| wanted(edge)));
         ends.sort_by_key(|(_, end)| end.at);
-        let newest = ends.into_iter().map(|((edge, kind), end)| ((edge.mesh.clone(), edge.to.without_port(), *kind), *end));
+        let newest = ends
+            .into_iter()
+            .map(|((edge, kind), end)| ((edge.mesh.clone(), edge.to.without_port(), *kind), *end));
         let newest = BTreeMap::from_iter(newest).into_iter();
-        newest.map(|((mesh, service, kind), End { at, proof, .. })| Ended { mesh, service, kind, at, proof }).collect()
+        newest
+            .map(|((mesh, service, kind), End { at, proof, .. })| Ended {
+                mesh,
+                service,
+                kind,
+                at,
+                proof,
+            })
+            .collect()
     }
 }

@@ -1,27 +1,27 @@
 //! Tests when the alarms of one zone begin and end.
-    use super::*;
-    use crate::ledger::Source;
-    use crate::report::{Cluster, Report};
+use super::*;
+use crate::ledger::Source;
+use crate::report::{Cluster, Report};
 
-    const START: u64 = 1_800_000_000;
+const START: u64 = 1_800_000_000;
 
-    /// Simulates 20 calls every two seconds, of which `failed` fail quickly. Returns the monitor, and the seconds at which the edge was
-    /// degraded.
-    fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Monitor, Vec<u64>) {
-        play_counts(seconds, |second| {
-            requests(failed(second), if failed(second) > 0 { 2.0 } else { 50.0 })
-        })
-    }
+/// Simulates 20 calls every two seconds, of which `failed` fail quickly. Returns the monitor, and the seconds at which the edge was
+/// degraded.
+fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Monitor, Vec<u64>) {
+    play_counts(seconds, |second| {
+        requests(failed(second), if failed(second) > 0 { 2.0 } else { 50.0 })
+    })
+}
 
-    fn requests(status_5xx: u64, milliseconds: f64) -> Counts {
-        let mut counts = Counts {
-            requests: 20,
-            status_5xx,
-            ..Counts::default()
-        };
-        counts.latency.count(milliseconds, 20);
-        counts
-    }
+fn requests(status_5xx: u64, milliseconds: f64) -> Counts {
+    let mut counts = Counts {
+        requests: 20,
+        status_5xx,
+        ..Counts::default()
+    };
+    counts.latency.count(milliseconds, 20);
+    counts
+}
 
 fn play_counts(seconds: u64, counts: impl Fn(u64) -> Counts) -> (Monitor, Vec<u64>) {
     let mut zone = Zone::default();
@@ -47,7 +47,11 @@ impl Zone {
             self.second += 2;
             let (now, name, counts) = (START + self.second, self.cluster.to_owned(), counts(self.second));
             let clusters = Vec::from_iter((!counts.is_empty()).then_some(Cluster { name, open: 0, counts }));
-            let report = Report { number: self.second, clusters, ..Report::default() };
+            let report = Report {
+                number: self.second,
+                clusters,
+                ..Report::default()
+            };
             self.ledger.take(now, &self.source, &report, |_| Some(Callee::others()));
             if self.second.is_multiple_of(STEP) {
                 self.ledger.forget(now);
@@ -69,11 +73,13 @@ impl Zone {
     fn restart(&mut self) {
         let stored = serde_json::to_string(&self.monitor.memory()).unwrap();
         (self.ledger, self.monitor) = Default::default();
-        self.monitor.restore(START + self.second, &mut self.ledger, serde_json::from_str(&stored).unwrap());
+        self.monitor
+            .restore(START + self.second, &mut self.ledger, serde_json::from_str(&stored).unwrap());
     }
 
     fn findings(&self) -> Findings {
-        self.monitor.findings(START + self.second, &self.ledger, |_| true, |_, _| Vec::new())
+        self.monitor
+            .findings(START + self.second, &self.ledger, |_| true, |_, _| Vec::new())
     }
 
     fn has_proof(&self) -> bool {
@@ -100,7 +106,10 @@ fn only_good_calls_end_an_alarm_also_over_hours_and_restarts() {
 #[test]
 fn an_alarm_without_calls_ends_by_rare_calls_by_another_caller_or_without_proof() {
     let mut rare = Zone::failing(20);
-    rare.play(1600, |second| Counts { requests: second.is_multiple_of(300).into(), ..Counts::default() });
+    rare.play(1600, |second| Counts {
+        requests: second.is_multiple_of(300).into(),
+        ..Counts::default()
+    });
     assert!(rare.has_proof());
     for has_failed_too in [true, false] {
         let mut zone = Zone::failing(20);
@@ -117,7 +126,11 @@ fn an_alarm_without_calls_ends_by_rare_calls_by_another_caller_or_without_proof(
 fn accepted_failures_are_usual_until_they_get_worse() {
     let mut zone = Zone::failing(5);
     for (service, lasts) in [("another", true), ("others", false)] {
-        zone.monitor.accept(Acceptance { mesh: String::new(), service: service.to_owned(), at: START + zone.second });
+        zone.monitor.accept(Acceptance {
+            mesh: String::new(),
+            service: service.to_owned(),
+            at: START + zone.second,
+        });
         zone.restart();
         assert_eq!(zone.play(600, |_| requests(5, 5.0)).is_empty(), !lasts);
     }
@@ -127,11 +140,25 @@ fn accepted_failures_are_usual_until_they_get_worse() {
 #[test]
 fn a_dead_host_has_the_only_alarm_whatever_its_share_of_the_outside_calls() {
     for others in [0, 4, 400] {
-        let mut zone = Zone { cluster: crate::outcome::PASSTHROUGH, ..Zone::default() };
+        let mut zone = Zone {
+            cluster: crate::outcome::PASSTHROUGH,
+            ..Zone::default()
+        };
         let counts = |second| {
-            let host = |name: &str, connections, failed| crate::outside::Host { host: name.to_owned(), port: 443, connections, failed, ..Default::default() };
+            let host = |name: &str, connections, failed| crate::outside::Host {
+                host: name.to_owned(),
+                port: 443,
+                connections,
+                failed,
+                ..Default::default()
+            };
             let failed = if (60..300).contains(&second) { 4 } else { 0 };
-            Counts { requests: 4 + others, status_5xx: failed, hosts: vec![host("dead", 4, failed), host("well", others, 0)], ..Counts::default() }
+            Counts {
+                requests: 4 + others,
+                status_5xx: failed,
+                hosts: vec![host("dead", 4, failed), host("well", others, 0)],
+                ..Counts::default()
+            }
         };
         let mut named = std::collections::BTreeSet::new();
         while zone.second < 500 {
@@ -143,63 +170,63 @@ fn a_dead_host_has_the_only_alarm_whatever_its_share_of_the_outside_calls() {
     }
 }
 
-    #[test]
-    fn a_fortyfold_latency_is_found_as_quickly_as_an_outage_also_on_a_new_edge() {
-        let slow = |seconds: std::ops::Range<u64>, milliseconds| {
-            let (_, troubled) = play_counts(9000, |second| {
-                requests(0, if seconds.contains(&second) { milliseconds } else { 10.0 })
-            });
-            Vec::from_iter(troubled.iter().map(|second| second - seconds.start))
-        };
-        for begin in [40, 600] {
-            let troubled = slow(begin..begin + 100, 400.0);
-            assert!(matches!(troubled[..], [..=16, .., 100..=124]), "{troubled:?}");
-        }
-        assert!(slow(600..608, 400.0).is_empty() && slow(600..630, 100.0).is_empty());
-        assert_eq!(slow(600..9000, 400.0).last(), Some(&8398), "it never becomes usual");
-    }
-
-    #[test]
-    fn a_stalled_pool_is_an_outage_until_answers_come_on_its_old_connections() {
-        let troubled = |others_get| {
-            let counts = |second| {
-                let is_stalled = (100..200).contains(&second);
-                let mut counts = Counts {
-                    received_bytes: if is_stalled { others_get } else { 500 },
-                    ..Counts::default()
-                };
-                counts.add_reason(Reason::Stalled, is_stalled.into());
-                counts
-            };
-            play_counts(400, counts).1
-        };
-        assert!(matches!(troubled(0)[..], [..=116, .., 200..=224]), "{:?}", troubled(0));
-        assert_eq!(troubled(400), [0; 0]);
-    }
-
-    #[test]
-    fn an_outage_ends_soon_after_its_repair_and_does_not_become_usual() {
-        let (lookout, troubled) = play(900, |second| if (150..600).contains(&second) { 20 } else { 0 });
-        assert!(matches!(troubled[..], [..=166, .., ..=624]), "{troubled:?}");
-        let watch = lookout.watches.values().next().unwrap();
-        assert!(watch.usual(Kind::Failed).unwrap() < 0.01 && watch.usual_p95().unwrap() >= 50.0);
-    }
-
-    #[test]
-    fn an_earlier_outage_is_not_what_is_usual() {
-        let (lookout, _) = play(160, |second| if (10..70).contains(&second) || second >= 120 { 20 } else { 0 });
-        let trouble = lookout.outages.values().flatten().next().unwrap().trouble;
-        assert!(trouble.since > START + 110 && trouble.usual < 0.005, "{trouble:?}");
-    }
-
-    #[test]
-    fn a_partial_outage_that_becomes_total_keeps_both_times() {
-        let (lookout, _) = play(330, |second| match second {
-            ..130 => 0,
-            130..300 => 5,
-            _ => 20,
+#[test]
+fn a_fortyfold_latency_is_found_as_quickly_as_an_outage_also_on_a_new_edge() {
+    let slow = |seconds: std::ops::Range<u64>, milliseconds| {
+        let (_, troubled) = play_counts(9000, |second| {
+            requests(0, if seconds.contains(&second) { milliseconds } else { 10.0 })
         });
-        let outage = lookout.outages.values().flatten().next().unwrap();
-        let times = [outage.trouble.since, outage.worst_since].map(|time| time - START);
-        assert!(matches!(times, [124..=130, 294..=300]), "{times:?}");
+        Vec::from_iter(troubled.iter().map(|second| second - seconds.start))
+    };
+    for begin in [40, 600] {
+        let troubled = slow(begin..begin + 100, 400.0);
+        assert!(matches!(troubled[..], [..=16, .., 100..=124]), "{troubled:?}");
     }
+    assert!(slow(600..608, 400.0).is_empty() && slow(600..630, 100.0).is_empty());
+    assert_eq!(slow(600..9000, 400.0).last(), Some(&8398), "it never becomes usual");
+}
+
+#[test]
+fn a_stalled_pool_is_an_outage_until_answers_come_on_its_old_connections() {
+    let troubled = |others_get| {
+        let counts = |second| {
+            let is_stalled = (100..200).contains(&second);
+            let mut counts = Counts {
+                received_bytes: if is_stalled { others_get } else { 500 },
+                ..Counts::default()
+            };
+            counts.add_reason(Reason::Stalled, is_stalled.into());
+            counts
+        };
+        play_counts(400, counts).1
+    };
+    assert!(matches!(troubled(0)[..], [..=116, .., 200..=224]), "{:?}", troubled(0));
+    assert_eq!(troubled(400), [0; 0]);
+}
+
+#[test]
+fn an_outage_ends_soon_after_its_repair_and_does_not_become_usual() {
+    let (lookout, troubled) = play(900, |second| if (150..600).contains(&second) { 20 } else { 0 });
+    assert!(matches!(troubled[..], [..=166, .., ..=624]), "{troubled:?}");
+    let watch = lookout.watches.values().next().unwrap();
+    assert!(watch.usual(Kind::Failed).unwrap() < 0.01 && watch.usual_p95().unwrap() >= 50.0);
+}
+
+#[test]
+fn an_earlier_outage_is_not_what_is_usual() {
+    let (lookout, _) = play(160, |second| if (10..70).contains(&second) || second >= 120 { 20 } else { 0 });
+    let trouble = lookout.outages.values().flatten().next().unwrap().trouble;
+    assert!(trouble.since > START + 110 && trouble.usual < 0.005, "{trouble:?}");
+}
+
+#[test]
+fn a_partial_outage_that_becomes_total_keeps_both_times() {
+    let (lookout, _) = play(330, |second| match second {
+        ..130 => 0,
+        130..300 => 5,
+        _ => 20,
+    });
+    let outage = lookout.outages.values().flatten().next().unwrap();
+    let times = [outage.trouble.since, outage.worst_since].map(|time| time - START);
+    assert!(matches!(times, [124..=130, 294..=300]), "{times:?}");
+}

@@ -119,7 +119,11 @@ fn failures_never_become_usual() {
 
 #[test]
 fn trouble_that_began_before_a_restart_is_not_usual() {
-    let counts = |requests, status_5xx| Counts { requests, status_5xx, ..Counts::default() };
+    let counts = |requests, status_5xx| Counts {
+        requests,
+        status_5xx,
+        ..Counts::default()
+    };
     let level = |minutes: usize| {
         let mut watch = Watch::default();
         (0..minutes).for_each(|_| watch.recall(60, &counts(600, 0)));

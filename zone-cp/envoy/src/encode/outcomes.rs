@@ -4,14 +4,16 @@
 use envoy_types::{
     pb::{
         envoy::{
-            config::accesslog::v3::{AccessLog, AccessLogFilter, AndFilter, LogTypeFilter, access_log::ConfigType, access_log_filter::FilterSpecifier},
- data::accesslog::v3::AccessLogType,
+            config::accesslog::v3::{
+                AccessLog, AccessLogFilter, AndFilter, LogTypeFilter, access_log::ConfigType, access_log_filter::FilterSpecifier,
+            },
+            data::accesslog::v3::AccessLogType,
             extensions::{
                 access_loggers::stats::v3::{
                     Config,
                     config::{Counter, Histogram, Stat, Tag, histogram::Unit},
                 },
- filters::network::tcp_proxy::v3::{TcpProxy, tcp_proxy::TcpAccessLogOptions},
+                filters::network::tcp_proxy::v3::{TcpProxy, tcp_proxy::TcpAccessLogOptions},
                 matching::{
                     actions::transform_stat::v3::{
                         TransformStat,
@@ -57,7 +59,10 @@ pub(super) fn of_requests(listener: &str) -> Vec<AccessLog> {
     let mut calls = counting(CALLS, "http", vec![call]);
     // The histogram of an inbound's cluster also has the callers of the mesh.
     calls.histograms.extend(listener.starts_with(INBOUND).then(|| Histogram {
-        stat: Some(Stat { name: TIME.into(), tags: vec![tag("at", &escape(listener))] }),
+        stat: Some(Stat {
+            name: TIME.into(),
+            tags: vec![tag("at", &escape(listener))],
+        }),
         unit: Unit::Milliseconds.into(),
         value_format: "%DURATION%".into(),
     }));
@@ -67,17 +72,34 @@ pub(super) fn of_requests(listener: &str) -> Vec<AccessLog> {
 /// Makes the TCP proxy of an inbound count each connection at its start, because a pool may close none for weeks. Its other loggers
 /// skip that event. Returns any other proxy unchanged.
 pub(super) fn with_starts(listener: Option<&str>, mut proxy: TcpProxy) -> TcpProxy {
-    let Some(inbound) = listener.filter(|listener| listener.starts_with(INBOUND)) else { return proxy };
-    let filter = |specifier| AccessLogFilter { filter_specifier: Some(specifier) };
-    let starts = |exclude| filter(FilterSpecifier::LogTypeFilter(LogTypeFilter { types: vec![AccessLogType::TcpConnectionStart.into()], exclude }));
+    let Some(inbound) = listener.filter(|listener| listener.starts_with(INBOUND)) else {
+        return proxy;
+    };
+    let filter = |specifier| AccessLogFilter {
+        filter_specifier: Some(specifier),
+    };
+    let starts = |exclude| {
+        filter(FilterSpecifier::LogTypeFilter(LogTypeFilter {
+            types: vec![AccessLogType::TcpConnectionStart.into()],
+            exclude,
+        }))
+    };
     for log in &mut proxy.access_log {
         log.filter = Some(match log.filter.take() {
-            Some(own) => filter(FilterSpecifier::AndFilter(AndFilter { filters: vec![starts(true), own] })),
+            Some(own) => filter(FilterSpecifier::AndFilter(AndFilter {
+                filters: vec![starts(true), own],
+            })),
             None => starts(true),
         });
     }
-    proxy.access_log.push(AccessLog { filter: Some(starts(false)), ..logger(CALLS, OPENED, vec![tag("at", &escape(inbound))]) });
-    proxy.access_log_options = Some(TcpAccessLogOptions { flush_access_log_on_start: true, ..TcpAccessLogOptions::default() });
+    proxy.access_log.push(AccessLog {
+        filter: Some(starts(false)),
+        ..logger(CALLS, OPENED, vec![tag("at", &escape(inbound))])
+    });
+    proxy.access_log_options = Some(TcpAccessLogOptions {
+        flush_access_log_on_start: true,
+        ..TcpAccessLogOptions::default()
+    });
     proxy
 }
 
@@ -100,7 +122,10 @@ pub(super) fn of_connections(listener: &str) -> Vec<AccessLog> {
 /// So does an inbound, which has one instance.
 fn loggers(listener: &str, calls: AccessLog, filter: Tag) -> Vec<AccessLog> {
     let failures = || logger(FAILURES, "calls", vec![filter, tag("at", &format!("{CLUSTER} {HOST}"))]);
-    [calls].into_iter().chain((listener != PASSTHROUGH && !listener.starts_with(INBOUND)).then(failures)).collect()
+    [calls]
+        .into_iter()
+        .chain((listener != PASSTHROUGH && !listener.starts_with(INBOUND)).then(failures))
+        .collect()
 }
 
 fn escape(text: &str) -> String {

@@ -118,7 +118,9 @@ fn callers<'a>(zone: &Inspection, mesh: &'a MeshWorld, request: &Request, notes:
         let services = destinations(mesh, request).into_iter().filter_map(Destination::service);
         let behind = services.filter_map(|service| mesh.selection.behind(service.resource.name()));
         for proxy in behind.flat_map(|proxies| proxies.iter()).map(|proxy| &*proxy.resource) {
-            let Some(connection) = connected.get(&ProxyId::new(proxy.mesh(), proxy.name())) else { continue };
+            let Some(connection) = connected.get(&ProxyId::new(proxy.mesh(), proxy.name())) else {
+                continue;
+            };
             if connection.new.has_call_log && connection.new.counts_outside {
                 let workload = workloads.entry(outside.clone()).or_default();
                 workload.has_called = true;
@@ -159,7 +161,12 @@ pub(super) async fn answer(zone: &Inspection, mesh: &MeshWorld, mut request: Req
     let query = |inbounds: Vec<String>| {
         // A sidecar that also calls the service runs two taps.
         let id = request.id ^ u64::from(!inbounds.is_empty());
-        let query = serde_json::to_string(&Request { id, inbounds, ..request.clone() }).unwrap_or_default();
+        let query = serde_json::to_string(&Request {
+            id,
+            inbounds,
+            ..request.clone()
+        })
+        .unwrap_or_default();
         EnvoyRequest {
             method: "POST".to_owned(),
             path: format!("{}?{}", tap::ROUTE, utf8_percent_encode(&query, NON_ALPHANUMERIC)),
@@ -170,14 +177,18 @@ pub(super) async fn answer(zone: &Inspection, mesh: &MeshWorld, mut request: Req
         for (place, proxy) in workload.proxies.iter().take(workload.asked).enumerate() {
             // Each asked proxy also stands for its share of those that are not asked.
             let weight = (workload.proxies.len() + place) / workload.asked;
-            let ports = if caller.is_outside() { inbounds(mesh, proxy.name(), &request) } else { BTreeMap::new() };
+            let ports = if caller.is_outside() {
+                inbounds(mesh, proxy.name(), &request)
+            } else {
+                BTreeMap::new()
+            };
             let (id, query) = (ProxyId::new(proxy.mesh(), proxy.name()), query(ports.keys().cloned().collect()));
             asked.push(async move {
                 (
                     caller,
                     proxy.display_name(),
                     weight as u64,
- ports,
+                    ports,
                     within(patience, zone.desk.ask(&id, query)).await,
                 )
             });

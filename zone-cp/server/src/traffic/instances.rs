@@ -1,14 +1,22 @@
 //! Reads from the zone's Dataplanes which service an inbound belongs to, and which instances have joined or left.
 
 use ursa_diagnosis::inspect::serves_port;
-use ursa_model::{Kri, Resource, kind::dataplane::{Dataplane, NO_SERVICE_PORT}};
+use ursa_model::{
+    Kri, Resource,
+    kind::dataplane::{Dataplane, NO_SERVICE_PORT},
+};
 use ursa_policy::Parsed;
 use ursa_traffic::{Caller, deploys::Deploy};
 use ursa_zone_world::world::{MeshWorld, World};
 use ursa_zone_xds::names;
 
 /// The labels that name the version of an instance, the best first.
-const VERSION_LABELS: [&str; 4] = ["app.kubernetes.io/version", "version", "pod-template-hash", "controller-revision-hash"];
+const VERSION_LABELS: [&str; 4] = [
+    "app.kubernetes.io/version",
+    "version",
+    "pod-template-hash",
+    "controller-revision-hash",
+];
 
 /// Returns each inbound of a proxy with each port of a service that it serves. A caller without a sidecar does not say which service it
 /// means, so the likeliest comes first: the one with the workload's name, then the one with the most instances.
@@ -17,12 +25,22 @@ pub(crate) fn served_ports(mesh: &MeshWorld, proxy: &Parsed<Dataplane>) -> Vec<(
     services.sort_by_cached_key(|service| {
         let (name, shown) = (service.resource.name(), service.resource.display_name());
         let instances = mesh.selection.behind(name).map_or(0, |proxies| proxies.iter().count());
-        (shown != proxy.resource.reported_workload(), std::cmp::Reverse(instances), name.len(), name.to_owned())
+        (
+            shown != proxy.resource.reported_workload(),
+            std::cmp::Reverse(instances),
+            name.len(),
+            name.to_owned(),
+        )
     });
     let mut served = Vec::new();
     for service in services {
         for port in &service.spec.ports {
-            let inbounds = proxy.spec.networking.inbound.iter().filter(|inbound| serves_port(inbound, &port.target()));
+            let inbounds = proxy
+                .spec
+                .networking
+                .inbound
+                .iter()
+                .filter(|inbound| serves_port(inbound, &port.target()));
             served.extend(inbounds.map(|inbound| (names::inbound(&inbound.section()), service.kri().with_section(port.section()))));
         }
     }
@@ -35,7 +53,10 @@ fn version(proxy: &Resource) -> &str {
 
 /// Returns the instances of services that `mesh` has and `other` lacks.
 fn only_in<'a>(mesh: &'a MeshWorld, other: &MeshWorld) -> Vec<&'a Resource> {
-    let serving = mesh.dataplanes.values().filter(|proxy| proxy.spec.networking.inbound.iter().any(|inbound| inbound.port != NO_SERVICE_PORT));
+    let serving = mesh
+        .dataplanes
+        .values()
+        .filter(|proxy| proxy.spec.networking.inbound.iter().any(|inbound| inbound.port != NO_SERVICE_PORT));
     let is_missing = |own: &&Resource| {
         let same = other.dataplanes.get(own.name()).map(|same| &*same.resource);
         same.is_none_or(|same| !std::ptr::eq(same, *own) && (same.created, version(same)) != (own.created, version(own)))
@@ -45,12 +66,21 @@ fn only_in<'a>(mesh: &'a MeshWorld, other: &MeshWorld) -> Vec<&'a Resource> {
 
 /// Returns one step of a deploy for each instance that has left or joined between two worlds.
 pub(super) fn steps(before: &World, after: &World, now: u64, workload: impl Fn(&Resource) -> Caller) -> Vec<Deploy> {
-    let step = |proxy: &Resource| Deploy { mesh: proxy.mesh().to_owned(), workload: workload(proxy), at: now, until: now, ..Deploy::default() };
+    let step = |proxy: &Resource| Deploy {
+        mesh: proxy.mesh().to_owned(),
+        workload: workload(proxy),
+        at: now,
+        until: now,
+        ..Deploy::default()
+    };
     let mut steps = Vec::new();
     for new in after.meshes.values() {
         let Some(old) = before.mesh(&new.mesh) else { continue };
         for proxy in only_in(old, new) {
-            steps.push(Deploy { ended: vec![proxy.display_name().to_owned()], ..step(proxy) });
+            steps.push(Deploy {
+                ended: vec![proxy.display_name().to_owned()],
+                ..step(proxy)
+            });
         }
         for proxy in only_in(new, old) {
             let others = old.by_workload.get(proxy.workload()).into_iter().flat_map(|others| others.iter());

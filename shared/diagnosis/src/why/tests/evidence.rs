@@ -199,7 +199,12 @@ fn only_good_calls_after_a_disconnect_outrank_it() {
     let mesh = Mesh::new();
     for (ago, (calls, bad), works) in [(60, (20, 0), true), (60, (0, 0), false), (60, (20, 10), false), (3, (20, 0), false)] {
         let left = json!({"connectTime": EARLIER, "disconnectTime": Timestamp(NOW.0 - ago * 1000).rfc3339()});
-        mesh.observe(Kind::DataplaneInsight, "backend-east", Labels::new(), json!({"subscriptions": [left]}));
+        mesh.observe(
+            Kind::DataplaneInsight,
+            "backend-east",
+            Labels::new(),
+            json!({"subscriptions": [left]}),
+        );
         let mut explanation = mesh.why("frontend", "backend");
         explanation.weigh(&crate::Assessment::of_calls(&counts(calls, bad, Reason::Unreachable)));
         assert_eq!(explanation.answer().works, works, "{ago} s, {bad} of {calls}");
@@ -212,11 +217,20 @@ fn a_mesh_passthrough_decides_about_a_host_outside() {
     let outcome = |mesh: &Mesh, host| mesh.why("frontend", host).answer().outcome;
     assert_eq!(outcome(&mesh, "api.example.test"), Outcome::Unknown, "it is not redirected");
     let own = labels("east", &[("kuma.io/workload", "frontend"), ursa_model::proxy_faults::CAPTURES_ALL]);
-    mesh.proxy("frontend-1", own, json!({"address": "192.0.2.2", "transparentProxying": {"redirectPortOutbound": 15001}}));
+    mesh.proxy(
+        "frontend-1",
+        own,
+        json!({"address": "192.0.2.2", "transparentProxying": {"redirectPortOutbound": 15001}}),
+    );
     assert_eq!(outcome(&mesh, "https://other.test/"), Outcome::Works);
     let entries = json!([{"type": "Domain", "value": "*.example.test", "port": 443, "protocol": "tls"},
         {"type": "CIDR", "value": "198.51.100.0/25", "port": 5432}]);
-    mesh.store(Kind::MeshPassthrough, "x", Labels::new(), json!({"default": {"appendMatch": entries}}));
+    mesh.store(
+        Kind::MeshPassthrough,
+        "x",
+        Labels::new(),
+        json!({"default": {"appendMatch": entries}}),
+    );
     for (host, expected) in [
         ("https://backend.example.test/", Outcome::Works),
         ("http://api.example.test:443/", Outcome::Fails),

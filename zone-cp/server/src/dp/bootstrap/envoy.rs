@@ -295,7 +295,11 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
     }
     let view = bootstrap.registrar.view();
     let is_on_demand = is_on_demand(&view, request, registered);
-    if request.features.iter().any(|feature| feature == ursa_traffic::outcome::OUTSIDE_FEATURE) {
+    if request
+        .features
+        .iter()
+        .any(|feature| feature == ursa_traffic::outcome::OUTSIDE_FEATURE)
+    {
         config["node"]["metadata"][metadata::COUNTS_OUTSIDE] = "1".into();
     }
     let has_call_log = request.features.iter().any(|feature| feature == ursa_traffic::call_log::FEATURE);

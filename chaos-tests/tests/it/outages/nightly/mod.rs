@@ -1,0 +1,19 @@
+//! Whole incidents, and a day without one. They take minutes, so `make test-long` runs them.
+use nix::sys::signal::Signal;
+
+use super::mesh::{Mesh, instance};
+
+mod healthy_day;
+mod life;
+
+async fn stop(mesh: &mut Mesh, program: &str, signal: Signal) {
+    mesh.clouds.signal(program, signal).unwrap().wait().await.unwrap();
+}
+
+/// Replaces an instance of a service with one of the version `2.0`. `prepare` runs before the old instance leaves.
+async fn deploy(mesh: &mut Mesh, service: &'static str, old: usize, prepare: impl Fn(&Mesh)) {
+    mesh.clouds.sidecar_labels = vec![("version", "2.0")];
+    mesh.add_service(service, 1).await;
+    prepare(mesh);
+    stop(mesh, &instance(service, old), Signal::SIGTERM).await;
+}
