@@ -142,7 +142,8 @@ pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, 
         return Health::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone()));
     };
     let networking = &dataplane.networking;
-    let inbounds = networking.inbound.iter().filter(|inbound| !inbound.is_ready());
+    let of_services = || networking.inbound.iter().filter(|inbound| !inbound.is_ignored());
+    let inbounds = of_services().filter(|inbound| !inbound.is_ready());
     let listeners = networking
         .listeners
         .iter()
@@ -151,7 +152,7 @@ pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, 
     let (placeholders, inbounds): (Vec<_>, Vec<_>) = inbounds.map(|inbound| inbound.port).partition(|port| *port == NO_SERVICE_PORT);
     let mut reasons: Vec<String> = inbounds.iter().map(|port| format!("inbound {port} is not ready")).collect();
     reasons.extend(listeners.map(|listener| format!("listener {} is not ready", listener.port)));
-    let is_closed = !reasons.is_empty() && reasons.len() + placeholders.len() == networking.inbound.len() + networking.listeners.len();
+    let is_closed = !reasons.is_empty() && reasons.len() + placeholders.len() == of_services().count() + networking.listeners.len();
     reasons.extend(expired_at(insight, now).map(|_| "its certificate has expired".to_owned()));
     if let Some(behind) = insight.behind.as_ref().filter(|_| !is_closed) {
         reasons.push(format!("{}; it fell behind", behind.message));

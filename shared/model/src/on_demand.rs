@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 pub const FEATURE: &str = "feature-destinations-on-demand";
 /// The key of the Envoy runtime value that a sidecar sets to tell its Envoy that the zone's control plane is unreachable.
 pub const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
+/// The feature flag of a sidecar that can load the addresses of Pods on demand. Such a sidecar sets [`SKIP_POD_LOOKUPS`].
+pub const PODS_FEATURE: &str = "feature-pod-addresses";
+/// The key of the Envoy runtime value that is 100 while first connections to the Pods' ranges must not wait for the zone, and else 0.
+pub const SKIP_POD_LOOKUPS: &str = "ursa.skip_pod_lookups";
 /// Maximum time that the first connection to a service waits for the proxy to load that service. Loading takes several round trips, which
 /// can take seconds on an overloaded node, or while the zone control plane restarts.
 pub const FIRST_CALL: Duration = Duration::from_secs(15);

@@ -1,6 +1,6 @@
 //! Labels that configure how a service is called. They are set on a Kubernetes Service or on a VM's Dataplane, and copied to the MeshService.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -28,6 +28,10 @@ pub const STARTING: &str = "starting";
 pub const TERMINATING: &str = "terminating";
 /// The prefix of the labels by which the MeshService of a Kubernetes Service without a selector selects its Dataplanes.
 pub const ENDPOINT_OF: &str = "ursa.io/endpoint-of";
+/// The label of a Dataplane with its Pod's address in the second IP family. [`address_value`] gives its value.
+pub const SECOND_ADDRESS: &str = "ursa.io/second-address";
+/// The prefix of the labels that name the inbounds whose connections bypass a Pod's sidecar. The port follows it.
+pub const EXCLUDED_PORT: &str = "ursa.io/excluded-port-";
 /// The labels that a MeshService takes from a machine's Dataplane.
 pub const OF_DATAPLANE: [&str; 3] = [MULTI_ZONE, MULTI_ZONE_NAMESPACE, SLOW_START];
 /// The topology labels of a Kubernetes node, from the narrowest (host) to the widest (availability zone).
@@ -104,7 +108,30 @@ pub fn conflict_order(service: &Resource) -> (Timestamp, Option<&str>) {
 
 /// Whether a Dataplane's label says which Kubernetes Services call it, or why none does. Only the zone sets such labels.
 pub fn is_of_endpoint(key: &str) -> bool {
-    key == NOT_READY || key == POD_PHASE || key.starts_with(ENDPOINT_OF)
+    [NOT_READY, POD_PHASE, SECOND_ADDRESS].contains(&key) || key.starts_with(ENDPOINT_OF) || key.starts_with(EXCLUDED_PORT)
+}
+
+/// Writes an address as the value of a label, which cannot have colons.
+pub fn address_value(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => address.to_string(),
+        IpAddr::V6(address) => address.segments().map(|segment| format!("{segment:x}")).join("-"),
+    }
+}
+
+/// Whether a zone has generated the Dataplane from a Pod.
+pub fn is_pod(dataplane: &Resource) -> bool {
+    dataplane.label(labels::MANAGED_BY) == Some(labels::K8S_CONTROLLER)
+}
+
+/// Returns a Pod's address in its second IP family.
+pub fn second_address(dataplane: &Resource) -> Option<IpAddr> {
+    dataplane.label(SECOND_ADDRESS).filter(|_| is_pod(dataplane))?.replace('-', ":").parse().ok()
+}
+
+/// Whether connections to a port of a Pod bypass its sidecar.
+pub fn excludes_port(dataplane: &Resource, port: u32) -> bool {
+    dataplane.label(&format!("{EXCLUDED_PORT}{port}")).is_some()
 }
 
 /// Whether a service sends no calls to a proxy, because the proxy's inbounds are ready only for another service.

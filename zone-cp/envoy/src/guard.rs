@@ -29,7 +29,7 @@ use crate::{
     policy::{
         Inbound, external_auth,
         guard::{Built, Guard, Refusal},
-        jwt, permission,
+        jwt, mesh_tls, permission,
     },
 };
 
@@ -57,8 +57,15 @@ pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entran
     match &mut inbound.chain.handler {
         Handler::Tcp(tcp) => {
             let mut is_closed = false;
-            for guard in guards {
-                is_closed |= closes_connections(builder, &title, guard);
+            if matches!(entrance, Entrance::Inbound(port) if builder.is_unlisted(port)) {
+                // Without a Service, a port cannot name its protocol. Under a guard, it takes no more calls than a port without an inbound.
+                is_closed = guards.iter().any(|guard| !guard.as_ref().is_ok_and(|guard| guard.filters.is_empty()))
+                    && inbound.chain.tls.is_some()
+                    && !mesh_tls::takes_plain_text(builder.matched, builder.dataplane, None);
+            } else {
+                for guard in guards {
+                    is_closed |= closes_connections(builder, &title, guard);
+                }
             }
             if is_closed {
                 let cluster = refusing_cluster(&mut builder.plan);

@@ -11,6 +11,7 @@ use ursa_model::kind::{
     caller::Match,
     dataplane::{Dataplane, Inbound, NO_SERVICE_PORT},
 };
+use ursa_model::service_labels::second_address;
 use ursa_policy::{Matched, Parsed, callers};
 use ursa_zone_world::phase;
 
@@ -75,6 +76,9 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     };
     let to_application = builder.redirected.to_application(application.ip);
     let mut made = made(builder.matched, &section, HttpProtocol::parse(inbound.protocol()), tls, application);
+    if builder.is_unlisted(inbound) && made.chain.tls.is_some() {
+        made.is_open = policy::mesh_tls::takes_plain_text(builder.matched, dataplane, Some(&section));
+    }
     made.cluster.source = to_application;
     made.cluster.leg = Some(Leg::ToApplication);
     let ports = dataplane
@@ -111,7 +115,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
         chains,
         tags: tags(dataplane, &name),
     };
-    if !builder.listen(&name, listener) {
+    if !builder.listen_twice(&name, listener, second_address(&dataplane.resource)) {
         return;
     }
     builder.plan.routes.extend(routes);

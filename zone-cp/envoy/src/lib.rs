@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
-use ursa_model::kind::{dataplane::Dataplane, mesh_gateway::MeshGateway};
+use ursa_model::kind::{dataplane::{Dataplane, Inbound}, mesh_gateway::MeshGateway};
 use ursa_policy::{Destinations, Matched, Mesh, Parsed, Shadow};
 use ursa_zone_world::{
     demand::Demand,
@@ -344,6 +344,29 @@ impl Builder<'_> {
             self.plan.whole_listeners.extend(self.lacks_route_filters.then(|| name.to_owned()));
         }
         is_free
+    }
+
+    /// Like [`Self::listen`], and also adds a copy of the listener at the address `second`. One listener with both addresses would lose its
+    /// connections when the second one comes or goes.
+    fn listen_twice(&mut self, name: &str, listener: Listener, second: Option<IpAddr>) -> bool {
+        let copy = second.filter(|_| self.redirected.ipv6 && listener.source == Source::HandedOver).map(|ip| Listener {
+            socket: Socket { ip, ..listener.socket },
+            ..listener.clone()
+        });
+        let listens = self.listen(name, listener);
+        if let Some(copy) = copy.filter(|_| listens) {
+            self.listen(&format!("{name}{}", names::SECOND_ADDRESS), copy);
+        }
+        listens
+    }
+
+    /// Whether an inbound is a port that the proxy's Pod declares, and that no Service lists.
+    fn is_unlisted(&self, inbound: &Inbound) -> bool {
+        inbound.is_ignored() && ursa_model::service_labels::is_pod(&self.dataplane.resource)
+    }
+
+    fn has_listener_at(&self, ip: IpAddr, port: u16) -> bool {
+        self.used.get(&port).is_some_and(|ips| ips.contains(&ip))
     }
 
     /// Reserves a socket for a listener. Returns `false` if another listener has it.

@@ -15,6 +15,17 @@ pub const NO_DESTINATION: &str = "self_transparentproxy_no_destination";
 /// Name of the listener and statistics for connections that waited for an on-demand service.
 pub const ON_DEMAND: &str = "self_on_demand";
 
+/// Name prefix of the listener and routes for calls to one port of a Pod. The Pod's address and the port follow it.
+pub const POD: &str = "self_pod_";
+
+/// Name of the cluster for calls to the Pods behind a service's port, at their own addresses.
+pub fn pods(port: &str, has_tls: bool) -> String {
+    format!("self_pods_{}{port}", if has_tls { "" } else { "plain_" })
+}
+
+/// Name suffix of the copy of a listener at the second address of a Pod or Service. A MeshProxyPatch for the listener applies to the copy.
+pub const SECOND_ADDRESS: &str = "@second-address";
+
 /// Name of the listener and cluster for redirected connections that match no other listener.
 pub fn passthrough(direction: Direction, ipv6: bool) -> String {
     let direction = if direction == Direction::Inbound { "inbound" } else { "outbound" };

@@ -7,18 +7,21 @@
 //! service's configuration, and then that cluster. Later connections go directly to the service's listener. The *waiting chain* is the
 //! filter chain that holds the first connection. It has no policy, log or counter, so a connection is not checked or counted twice.
 //!
+//! A sidecar in a Pod has a second waiting chain, for the ranges of Pods ([`ursa_zone_world::pods`]). These also hold servers outside of the
+//! mesh, so that chain takes no connections during an outage of the zone, and none to an address that the zone has answered.
+//!
 //! Invariant: the waiting chain never changes, because Envoy would close the connections that came through it. So the addresses that it
 //! accepts are listed in the listener's matcher, which can change without closing connections. Source: Envoy, `filterChainOnlyChange` in
 //! `source/common/listener_manager/listener_impl.cc`.
 
-use std::{net::Ipv4Addr, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use ursa_model::Kind;
-use ursa_model::on_demand::{FIRST_CALL, ZONE_UNREACHABLE};
+use ursa_model::on_demand::{FIRST_CALL, SKIP_POD_LOOKUPS, ZONE_UNREACHABLE};
 use ursa_zone_world::{
     changes::Topic,
-    demand::{Chosen, Demand},
-    directory::{Range, VIRTUAL, VIRTUAL_BITS},
+    demand::{Chosen, Demand, MAX_POD_LOOKUPS},
+    ranges::Range,
     world::World,
 };
 use ursa_zone_xds::names::WANTED;
@@ -27,7 +30,7 @@ use crate::{
     Builder, CONNECT_TIMEOUT,
     encode::on_demand::{Limit, name_cluster},
     names,
-    outbound::own_address,
+    outbound::own_addresses,
     plan::{
         Cluster, Listener, Socket,
         cluster::Members,
@@ -70,14 +73,18 @@ pub(super) fn choose(builder: &mut Builder<'_>, world: &World) -> Option<Chosen>
     is_on_demand.then(|| demand.choose(world, builder.mesh, &builder.dataplane.resource, &mut builder.reads))
 }
 
-/// Adds the filter chain that holds connections to unconfigured services to the IPv4 outbound listener. Also adds the listener and clusters
+/// Adds the filter chain that holds connections to unconfigured services to an outbound listener. Also adds the listener and clusters
 /// through which those connections continue.
 pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen: Option<&Chosen>) {
     let (Some(demand), Some(files)) = (builder.demand, &builder.files) else {
         return;
     };
-    let path = names::socket(&files.workdir, "on-demand");
-    listener.chains.iter_mut().for_each(choose_by_matcher);
+    let family = listener.socket.ip;
+    let (name, path) = match family {
+        IpAddr::V4(_) => (names::ON_DEMAND.to_owned(), names::socket(&files.workdir, "on-demand")),
+        IpAddr::V6(_) => (format!("{}_ipv6", names::ON_DEMAND), names::socket(&files.workdir, "ipv6-on-demand")),
+    };
+    listener.chains.iter_mut().for_each(|chain| choose_by_matcher(chain, family));
     // After a connection has waited for its service's configuration, Envoy passes it to a second listener. That listener has copies of the
     // outbound listener's filter chains. So if the address belongs to no service, the connection is handled like any other outbound
     // connection.
@@ -90,29 +97,24 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
         tags: names::unified(names::ON_DEMAND),
         ..listener.clone()
     };
-    builder.listen(names::ON_DEMAND, second_pass);
-    let cluster = |address| (format!("{WANTED}{address}"), to_second_pass(&path));
-    builder.plan.clusters.extend(demand.released.iter().map(cluster));
-    let takes = match chosen {
-        Some(chosen) => waiting_addresses(builder, demand, chosen),
-        // Match port 0, which no connection has, so that no new connection waits for configuration. The filter chain itself must stay,
-        // because removing it would close its open connections.
-        None => Traffic {
-            port: Some(0),
-            ..Traffic::default()
-        },
-    };
-    listener.chains.insert(0, waiting_chain(takes));
+    builder.listen(&name, second_pass);
+    let released = demand.released.iter().filter(|address| address.is_ipv4() == family.is_ipv4());
+    builder.plan.clusters.extend(released.map(|address| (format!("{WANTED}{address}"), to_second_pass(&path))));
+    if demand.calls_pods {
+        listener.chains.insert(0, waiting_chain("on-demand-pods", of_pods(builder, demand), family));
+    }
+    let takes = chosen.map(|chosen| of_services(builder, demand, chosen)).unwrap_or_default();
+    listener.chains.insert(0, waiting_chain("on-demand", takes, family));
 }
 
 /// Moves a chain's address and port conditions into the listener's matcher. The chain still gets the same connections.
-fn choose_by_matcher(chain: &mut FilterChain) {
+fn choose_by_matcher(chain: &mut FilterChain, family: IpAddr) {
     if chain.takes.is_some() {
         return;
     }
     let mut to = std::mem::take(&mut chain.addresses);
     if to.is_empty() {
-        to.push(prefix((Ipv4Addr::UNSPECIFIED, 0)));
+        to.push(Range::around(family, 0).into());
     }
     chain.name.get_or_insert_with(|| "blocked".into());
     chain.takes = Some(Traffic {
@@ -122,30 +124,47 @@ fn choose_by_matcher(chain: &mut FilterChain) {
     });
 }
 
-fn waiting_addresses(builder: &mut Builder<'_>, demand: &Demand, chosen: &Chosen) -> Traffic {
+/// Returns the connections that wait because their address may be a service's.
+fn of_services(builder: &mut Builder<'_>, demand: &Demand, chosen: &Chosen) -> Traffic {
     builder.reads.add(&Topic::Ranges);
-    let exact = |address: Ipv4Addr| prefix((address, 32));
-    let to: Vec<Prefix> = if demand.scans {
-        // Always add one virtual IP, because an empty list would match every address.
-        builder.mesh.directory.addresses().chain([VIRTUAL[0]]).map(exact).collect()
-    } else {
-        let virtual_ips = VIRTUAL.map(|address| (address, VIRTUAL_BITS));
-        virtual_ips
-            .iter()
-            .chain(&*builder.mesh.cluster_ranges)
-            .copied()
-            .map(prefix)
-            .collect()
-    };
-    let own = own_address(builder);
+    let mesh = builder.mesh;
+    let ranges = mesh.directory.virtual_ips.all().into_iter().chain(mesh.cluster_ranges.iter().copied());
     Traffic {
-        to,
-        except: chosen.vacant.iter().copied().chain(own).map(exact).collect(),
+        to: match demand.scans {
+            true => mesh.directory.addresses().map(exact).collect(),
+            false => ranges.map(Prefix::from).collect(),
+        },
+        except: chosen.vacant.iter().copied().chain(own_addresses(builder)).map(exact).collect(),
         ..Traffic::default()
     }
 }
 
-fn waiting_chain(takes: Traffic) -> FilterChain {
+/// Returns the connections that wait because their address may be a Pod's.
+fn of_pods(builder: &mut Builder<'_>, demand: &Demand) -> Traffic {
+    builder.reads.add(&Topic::PodRanges);
+    let pods = &builder.mesh.pods;
+    let is_answered = |address: &IpAddr| demand.asked.contains(address) && !demand.waiting.contains(address);
+    let asked = || demand.asked.iter().copied().filter(|address| pods.covers(*address));
+    if asked().count() >= MAX_POD_LOOKUPS {
+        builder.reads.add(&Topic::AnyPod);
+        let to = pods.addresses().filter(|address| !is_answered(address)).map(exact).collect();
+        return Traffic { to, ..Traffic::default() };
+    }
+    Traffic {
+        to: pods.ranges().map(Prefix::from).collect(),
+        except: asked().filter(is_answered).map(exact).collect(),
+        unless: Some(SKIP_POD_LOOKUPS),
+        ..Traffic::default()
+    }
+}
+
+/// Builds a chain that holds those connections of `takes` that have the IP family of `family`.
+fn waiting_chain(name: &str, mut takes: Traffic, family: IpAddr) -> FilterChain {
+    for ranges in [&mut takes.to, &mut takes.except] {
+        ranges.retain(|range| range.ip.is_ipv4() == family.is_ipv4());
+    }
+    // An empty list matches every address, but no connection has port 0. Removing the chain would close its open connections.
+    takes.port = takes.to.is_empty().then_some(0);
     let proxy = TcpProxy {
         stat_prefix: names::ON_DEMAND.into(),
         // No idle timeout here, because the service's own listener applies the timeouts.
@@ -154,7 +173,7 @@ fn waiting_chain(takes: Traffic) -> FilterChain {
         ..TcpProxy::to(names::NO_DESTINATION)
     };
     FilterChain {
-        name: Some("on-demand".into()),
+        name: Some(name.into()),
         takes: Some(takes),
         filters: LIMITS.map(Limit::filter).into_iter().chain([name_cluster()]).collect(),
         ..FilterChain::new(Handler::Tcp(proxy))
@@ -169,6 +188,6 @@ fn to_second_pass(path: &str) -> Cluster {
     }
 }
 
-fn prefix((address, bits): Range) -> Prefix {
-    Prefix { ip: address.into(), bits }
+fn exact(address: IpAddr) -> Prefix {
+    Range::only(address).into()
 }

@@ -38,6 +38,7 @@ mod cross_zone;
 mod eds;
 mod of_service;
 mod own_zone;
+mod pods;
 mod ports;
 mod shared;
 mod virtual_ips;
@@ -47,7 +48,7 @@ pub use ports::CalledPort;
 pub(super) use ports::Ports;
 pub(super) use shared::MeshCache;
 pub use shared::SharedParts;
-pub(super) use virtual_ips::own_address;
+pub(super) use virtual_ips::own_addresses;
 
 /// Builds all outbounds. If the proxy loads its outbounds on demand, `chosen` lists the services to build them for.
 pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<Chosen>) {
@@ -83,6 +84,7 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<Chosen>) {
         Some(chosen) => Some(virtual_ips::build_chosen(builder, chosen)),
         None => virtual_ips::build(builder),
     };
+    pods::build(builder);
     // Outbounds that are shared with other proxies already contain their endpoints.
     if builder.shared.outbounds.is_none() {
         builder.endpoint_source = Some(eds::add_own(builder));
@@ -110,22 +112,35 @@ fn build_one(builder: &mut Builder<'_>, outbound: &Outbound) {
         builder.plan.warn(format!("outbound {socket} is left out: there is no {reference}"));
         return;
     };
-    build_to(builder, &backend, socket, Source::OwnSocket);
+    build_to(builder, &backend, socket, None, Source::OwnSocket);
 }
 
-/// Builds the listener for one port of a destination, and the clusters of its routes.
-pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket: Socket, source: Source) {
-    // A proxy's list may name several headless Services for one port of a Pod. The first one serves it.
-    let is_of_pod = matches!(socket.ip, IpAddr::V4(ip) if builder.mesh.directory.is_of_pod(ip));
-    if is_of_pod && builder.used.get(&socket.port).is_some_and(|ips| ips.contains(&socket.ip)) {
-        return;
-    }
+/// Builds the listener for one port of a destination, and the clusters of its routes. `second` is the destination's IPv6 address.
+fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket: Socket, second: Option<IpAddr>, source: Source) {
     let port = match &builder.ports {
         Some(ports) => ports.get(builder, backend),
         None => Arc::new(CalledPort::new(builder, backend)),
     };
     port.topics().for_each(|topic| builder.reads.add(topic));
-    let mut listener = Listener {
+    let listener = listener(builder, &port.name, socket, source, port.handler.clone());
+    let is_second = builder.plan.listeners.contains_key(&port.name);
+    let name = names::outbound(&port.name, is_second.then_some(&listener.socket));
+    if !builder.listen_twice(&name, listener, second) {
+        return;
+    }
+    port.warnings.iter().for_each(|warning| builder.plan.warn(warning.clone()));
+    builder.eds_clusters.extend(port.eds_clusters.iter().cloned());
+    match builder.ports {
+        Some(_) => builder.shared.ports.push(port),
+        None => port.copy_into(&mut builder.plan),
+    }
+}
+
+/// Builds a listener whose calls count for the port with the KRI `called`.
+fn listener(builder: &Builder<'_>, called: &str, socket: Socket, source: Source, handler: Handler) -> Listener {
+    let mut chains = vec![FilterChain::new(handler)];
+    builder.count_calls(called, &mut chains);
+    Listener {
         socket,
         source,
         direction: Direction::Outbound,
@@ -136,20 +151,8 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
         first_bytes: None,
         pipe: None,
         public: None,
-        chains: vec![FilterChain::new(port.handler.clone())],
-        tags: names::unified(&port.name),
-    };
-    builder.count_calls(&port.name, &mut listener.chains);
-    let is_second = builder.plan.listeners.contains_key(&port.name);
-    let name = names::outbound(&port.name, is_second.then_some(&listener.socket));
-    if !builder.listen(&name, listener) {
-        return;
-    }
-    port.warnings.iter().for_each(|warning| builder.plan.warn(warning.clone()));
-    builder.eds_clusters.extend(port.eds_clusters.iter().cloned());
-    match builder.ports {
-        Some(_) => builder.shared.ports.push(port),
-        None => port.copy_into(&mut builder.plan),
+        chains,
+        tags: names::unified(called),
     }
 }
 

@@ -15,11 +15,9 @@ use ursa_model::{
         dataplane::Dataplane,
         mesh_passthrough::{Conf, Mode},
     },
+    service_labels::is_pod,
 };
-use ursa_zone_world::{
-    demand::Chosen,
-    directory::{VIRTUAL, VIRTUAL_BITS},
-};
+use ursa_zone_world::demand::Chosen;
 
 use super::{
     Builder, names, on_demand,
@@ -48,7 +46,7 @@ pub(super) struct Redirected {
     pub(super) inbound: Option<u16>,
     pub(super) outbound: Option<u16>,
     /// Whether IPv6 connections are redirected too.
-    ipv6: bool,
+    pub(super) ipv6: bool,
 }
 
 impl Redirected {
@@ -103,8 +101,9 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&Chosen>) {
         // Listen only on loopback. Redirected outgoing connections of this machine arrive there, and other machines cannot connect to it.
         let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
         let said = passthrough::of(builder.matched, builder.mesh.is_closed);
+        let virtual_ips = builder.mesh.directory.virtual_ips.all().map(Prefix::from);
         redirected(builder, Direction::Outbound, port, loopback, chosen, |plan, family, name| {
-            way_out(plan, &said, family, name)
+            way_out(plan, &said, virtual_ips, family, name)
         });
     } else if builder.matched.proxy.contains_key(&Kind::MeshPassthrough) && builder.dataplane.spec.networking.listeners.is_empty() {
         builder
@@ -129,7 +128,7 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&Chosen>) {
 fn is_closed(builder: &Builder<'_>) -> bool {
     let takes_all = match &builder.security {
         Security::None => true,
-        Security::Mutual(_) => policy::mesh_tls::takes_plain_text(builder.matched),
+        Security::Mutual(_) => policy::mesh_tls::takes_plain_text(builder.matched, builder.dataplane, None),
         Security::Broken(_) => false,
     };
     !takes_all && !builder.dataplane.spec.networking.inbound.is_empty()
@@ -189,8 +188,8 @@ fn redirected(
             chains,
             tags: names::unified(&name),
         };
-        // Services have only IPv4 addresses.
-        if direction == Direction::Outbound && family == Family::V4 {
+        // Only a cluster gives destinations IPv6 addresses.
+        if direction == Direction::Outbound && (family == Family::V4 || is_pod(&builder.dataplane.resource)) {
             on_demand::add_to(builder, &mut listener, chosen);
         }
         builder.listen(&name, listener);
@@ -212,13 +211,9 @@ fn to_itself(port: u16, by_traffic: bool) -> FilterChain {
 }
 
 /// Builds the chains for connections to addresses outside of the mesh.
-fn way_out(plan: &mut Plan, said: &Conf, family: Family, name: &str) -> Chains {
+fn way_out(plan: &mut Plan, said: &Conf, virtual_ips: [Prefix; 3], family: Family, name: &str) -> Chains {
     // Immediately close a connection to a virtual IP that has no listener, which happens when its service is new or was deleted. If Envoy
     // forwarded such a connection, it would hang.
-    let virtual_ips = VIRTUAL.map(|ip| Prefix {
-        ip: ip.into(),
-        bits: VIRTUAL_BITS,
-    });
     let nobody = FilterChain {
         name: Some("virtual-ips".into()),
         ..to(names::NO_DESTINATION)

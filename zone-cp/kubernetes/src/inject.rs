@@ -74,7 +74,7 @@ const GATEWAYS: [&str; 3] = ["enabled", "true", "provided"];
 const SPIRE: &str = "k8s.kuma.io/spire-support";
 /// Annotation that tells the CNI plugin how to redirect the Pod's traffic. It is a JSON list of the flags that the [`INIT`] container would
 /// get without the plugin.
-const REDIRECT: &str = "ursa.io/redirect";
+pub(super) const REDIRECT: &str = "ursa.io/redirect";
 
 /// Sidecar settings that all Pods share.
 #[derive(Clone, Debug)]

@@ -3,13 +3,29 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use crate::inject::{INJECTED, MESH};
+use crate::inject::{INIT, INJECTED, MESH, REDIRECT};
 
 /// Returns the Pod's first IP address, unless its containers have ended.
 pub(crate) fn address(pod: &Pod) -> Option<&str> {
     let status = pod.status.as_ref()?;
     let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
     status.pod_ip.as_deref().filter(|ip| !ip.is_empty() && !has_ended)
+}
+
+/// Returns the addresses at which the Pod's sidecar takes calls: the first one, and that of the other IP family.
+pub(crate) fn addresses(pod: &Pod) -> impl Iterator<Item = &str> {
+    let second = pod.status.as_ref().and_then(|status| status.pod_ips.as_ref()?.get(1));
+    let second = second.filter(|_| redirect_values(pod, "--ip-family-mode=").iter().all(|mode| mode != "ipv4"));
+    address(pod).into_iter().chain(second.map(|second| second.ip.as_str()))
+}
+
+/// Returns the values of a flag with which the Pod's traffic was redirected, by its init container or by the CNI plugin.
+pub(crate) fn redirect_values(pod: &Pod, flag: &str) -> Vec<String> {
+    let of_plugin: Option<Vec<String>> = pod.annotations().get(REDIRECT).and_then(|flags| serde_json::from_str(flags).ok());
+    let containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
+    let of_init = containers.filter(|container| container.name == INIT).flat_map(|container| &container.args);
+    let lists = of_init.chain(&of_plugin).flatten().filter_map(|given| given.strip_prefix(flag));
+    lists.flat_map(|list| list.split(',')).map(|value| value.trim().to_owned()).collect()
 }
 
 pub(crate) fn has_sidecar(pod: &Pod) -> bool {

@@ -112,7 +112,7 @@ impl Cluster {
             strictness: Default::default(),
         };
         for (service, mut differences) in outside {
-            differences.extend(Difference::outside_of_mesh(service, &pods).or_else(|| context.ignored(service)));
+            differences.extend(Difference::outside_of_mesh(service).or_else(|| context.ignored(service)));
             changes.note_differences(service, None, &differences);
         }
         let (mut wanted, mut invalid) = (Vec::new(), Vec::new());
@@ -145,7 +145,7 @@ impl Cluster {
                     .wrong
                     .insert(put.key.clone(), (Reason::ResourceRefused, problems.join("; ")));
             }
-            let outside = first.is_none().then(|| Difference::outside_of_mesh(&service, &pods)).flatten();
+            let outside = first.is_none().then(|| Difference::outside_of_mesh(&service)).flatten();
             let differences = Vec::from_iter(differences.into_iter().chain(outside));
             changes.note_differences(&service, first.map(|put| put.key.mesh()), &differences);
             translations.extend(made);

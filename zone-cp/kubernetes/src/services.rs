@@ -8,7 +8,7 @@
 //!
 //! `chaos-tests/cluster/tests/it/services.rs` calls each shape of Service with and without a sidecar.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::collections::BTreeMap;
 
 use k8s_openapi::{
     api::core::v1::{ContainerPort, Pod, Service, ServicePort},
@@ -79,7 +79,7 @@ pub(super) fn is_headless(service: &Service) -> bool {
 }
 
 /// Returns the Service's cluster IPs, the primary one first. That one may be listed twice.
-fn cluster_ips(service: &Service) -> impl Iterator<Item = &str> {
+pub(super) fn cluster_ips(service: &Service) -> impl Iterator<Item = &str> {
     let all = service
         .spec
         .iter()
@@ -140,7 +140,7 @@ pub(super) fn named_protocol(service: &Service, port: &ServicePort) -> Option<&'
 
 /// Returns the TCP ports that a Pod's containers declare, with those of native sidecars last. Kubernetes searches a named port in this order
 /// (`FindPort`, `k8s.io/endpointslice`).
-fn declared(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+pub(super) fn declared(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
     let spec = pod.spec.iter();
     let before = spec.clone().flat_map(|spec| spec.init_containers.iter().flatten());
     let sidecars = before.filter(|container| container.restart_policy.as_deref() == Some("Always"));
@@ -264,9 +264,7 @@ impl Namespace<'_> {
         let pods = || behind.iter().map(|(pod, _)| *pod);
         let oldest = pods().min_by_key(|pod| (pod.creation_timestamp().map(|time| time.0), mesh_of(pod)));
         let joined = joins_zones(service).then(|| service.labels().get(MESH).map_or("default", String::as_str));
-        // Only an IPv4 address can be the MeshService's address.
-        let address = cluster_ips(service).min_by_key(|ip| ip.parse::<Ipv4Addr>().is_err());
-        let (Some(mesh), Some(address)) = (oldest.map(mesh_of).or(known).or(joined), address) else {
+        let (Some(mesh), Some(_)) = (oldest.map(mesh_of).or(known).or(joined), cluster_ips(service).next()) else {
             return (Vec::new(), differences);
         };
         let without_sidecar = self.without_sidecar(service, mesh, listed, &mut differences);
@@ -288,7 +286,7 @@ impl Namespace<'_> {
             service,
             name: service.name_any(),
             mesh,
-            address: Some(address).filter(|_| !is_headless(service)),
+            addresses: cluster_ips(service).filter(|_| !is_headless(service)).collect(),
             ports: ports(service).map(port).collect(),
             selector: Selector {
                 dataplane_ref: None,
@@ -302,7 +300,7 @@ impl Namespace<'_> {
             }],
             without_sidecar,
         };
-        let whole = Some(whole).filter(|whole| whole.address.is_some() || !whole.ports.is_empty());
+        let whole = Some(whole).filter(|whole| !whole.addresses.is_empty() || !whole.ports.is_empty());
         let of_pods = pods()
             .filter(|_| is_headless(service))
             .filter_map(|pod| headless::of_pod(service, pod, &self.headless));
@@ -342,8 +340,8 @@ struct ServiceParts<'a> {
     service: &'a Service,
     name: String,
     mesh: &'a str,
-    /// The service's address. With `None`, the zone assigns a virtual IP.
-    address: Option<&'a str>,
+    /// The service's addresses in the cluster. Without an IPv4 address, it also gets a virtual IP.
+    addresses: Vec<&'a str>,
     ports: Vec<Port>,
     selector: Selector,
     labels: Labels,
@@ -352,7 +350,10 @@ struct ServiceParts<'a> {
 }
 
 impl ServiceParts<'_> {
-    fn put(self, view: &View, place: &Installation) -> Option<Translation> {
+    fn put(mut self, view: &View, place: &Installation) -> Option<Translation> {
+        // IPv4 comes first, because a zone of 0.5 reads only the first address.
+        self.addresses.sort_by_key(|ip| ip.contains(':'));
+        self.addresses.dedup();
         let namespace = self.service.namespace()?;
         let key = ResourceKey::new(Kind::MeshService, self.mesh, &format!("{}.{namespace}", self.name)).ok()?;
         let before = view.get(&key);
@@ -363,7 +364,7 @@ impl ServiceParts<'_> {
             ..before.and_then(|r| r.spec().ok()).unwrap_or_default()
         };
         let status = MeshServiceStatus {
-            vips: Vec::from_iter(self.address.map(|ip| Vip { ip: ip.to_owned() })),
+            vips: Vec::from_iter(self.addresses.into_iter().map(|ip| Vip { ip: ip.to_owned() })),
             without_sidecar: self.without_sidecar,
             ..before.and_then(|r| r.status().ok()).unwrap_or_default()
         };

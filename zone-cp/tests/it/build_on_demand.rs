@@ -1,7 +1,7 @@
 //! Tests on-demand configuration: which services a sidecar gets, which connections wait for the control plane, and which changes affect the
 //! sidecar.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, labels};
@@ -134,7 +134,7 @@ fn only_addresses_of_the_mesh_wait_until_there_are_many() {
     assert_eq!(ranges, ["10.96.0.0/22", "10.244.0.2/32", "10.244.1.5/32"]);
     assert_eq!(excepted, ["10.96.0.1/32", "10.244.0.2/32"]);
     assert_eq!(services(&snapshot), ["cart", "db-0"]);
-    assert_eq!(Vec::from_iter(&snapshot.chosen.unwrap().pods), [&Ipv4Addr::new(10, 244, 1, 5)]);
+    assert_eq!(Vec::from_iter(&snapshot.chosen.unwrap().pods), [&IpAddr::from([10, 244, 1, 5])]);
 }
 
 #[test]

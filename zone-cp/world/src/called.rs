@@ -4,7 +4,7 @@
 //! The calls are stored in one Config resource per workload, because Configs are not synced to
 //! other zones and older nodes can read them.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use rpds::HashTrieMapSync;
 use serde::{Deserialize, Serialize};
@@ -61,7 +61,7 @@ pub struct Called {
     pub services: BTreeMap<Kri, Day>,
     /// Called cluster IPs that belong to no mesh service. They are remembered so that later calls
     /// need not wait for the control plane.
-    pub addresses: BTreeMap<Ipv4Addr, Day>,
+    pub addresses: BTreeMap<IpAddr, Day>,
 }
 
 /// The serialized form of a [`Called`], as it is stored in a Config resource.
@@ -70,7 +70,7 @@ struct Stored {
     workload: WorkloadId,
     services: BTreeMap<String, Day>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    addresses: BTreeMap<Ipv4Addr, Day>,
+    addresses: BTreeMap<IpAddr, Day>,
 }
 
 impl Called {

@@ -5,7 +5,7 @@
 //! Invariant: if the build of a proxy's configuration read none of the changed parts of the mesh, a rebuild would give the same result
 //! (property test in `tests/it/build_worlds.rs`).
 
-use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 /// A part of a mesh that a proxy's configuration can depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,9 +30,14 @@ pub enum Topic {
     /// The ID tokens that egresses use to call cloud functions.
     IdTokens,
     /// The mapping from this IP address to the destination that owns it.
-    Address(Ipv4Addr),
+    Address(IpAddr),
     /// The ranges that hold the cluster IPs and Pod addresses of all destinations.
     Ranges,
+    /// The Pod at this address, and the services that select it.
+    Pod(IpAddr),
+    AnyPod,
+    /// The ranges that hold the addresses of all Pods.
+    PodRanges,
     /// The hostnames outside of `mesh.local`.
     CustomNames,
     /// The remembered calls of one workload, by the name of the Config that stores them.
@@ -76,6 +81,7 @@ impl Topic {
                 | Self::AnyEndpoint
                 | Self::Policies(_)
                 | Self::IdTokens
+| Self::Pod(_) | Self::AnyPod | Self::PodRanges
                 | Self::Called(_)
                 | Self::Permitted(_)
         )

@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::IpAddr,
 };
 
 use ursa_model::{Kri, Resource, on_demand::Cause};
@@ -20,14 +20,20 @@ use crate::{
     world::{MeshWorld, World},
 };
 
+/// Maximum number of addresses in the Pods' ranges for which a sidecar asks the zone. Beyond it, the sidecar gets the exact addresses of all
+/// Pods, and asks only for those.
+pub const MAX_POD_LOOKUPS: usize = 2000;
+
 /// The addresses that one running Envoy has requested, and the services that it has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
     /// The addresses that Envoy has requested because a connection to them was waiting.
-    pub asked: BTreeSet<Ipv4Addr>,
+    pub asked: BTreeSet<IpAddr>,
+    /// The addresses in `asked` whose listeners Envoy may still lack.
+    pub waiting: BTreeSet<IpAddr>,
     /// The destination addresses for which Envoy no longer needs to hold connections back. Either Envoy has received the listeners for the
     /// address, or no service has the address.
-    pub released: BTreeSet<Ipv4Addr>,
+    pub released: BTreeSet<IpAddr>,
     /// The services whose configuration Envoy has received. Each is identified by its Kuma resource identifier (KRI), without the section
     /// (port) name.
     pub kept: BTreeSet<Kri>,
@@ -36,6 +42,8 @@ pub struct Demand {
     pub scans: bool,
     /// Whether the Envoy has ever received all services that it may call. If so, it keeps all of them.
     pub has_all: bool,
+    /// Whether the Envoy also requests the addresses of Pods. It does so even if it has all services.
+    pub calls_pods: bool,
 }
 
 /// The services that a sidecar gets on demand.
@@ -44,10 +52,10 @@ pub struct Chosen {
     /// The chosen services, keyed by Kuma resource identifier (KRI) without the section (port) name. Only services that exist are listed.
     pub services: BTreeMap<Kri, ChosenService>,
     /// Addresses that are known to have no service, so that connections to them need not wait.
-    pub vacant: BTreeSet<Ipv4Addr>,
+    pub vacant: BTreeSet<IpAddr>,
     /// The addresses of the chosen services that are single Pods. Calls to other ports of such a
     /// Pod must not need the control plane.
-    pub pods: BTreeSet<Ipv4Addr>,
+    pub pods: BTreeSet<IpAddr>,
 }
 
 /// One service that a sidecar gets on demand.
@@ -60,6 +68,12 @@ pub struct ChosenService {
 }
 
 impl Demand {
+    /// Whether a first connection to the address waits only because a Pod may have it.
+    pub fn is_pod_lookup(&self, mesh: &MeshWorld, address: IpAddr) -> bool {
+        let may_be_service = || mesh.directory.virtual_ips.contains(address) || mesh.cluster_ranges.iter().any(|range| range.contains(address));
+        self.calls_pods && mesh.pods.covers(address) && !may_be_service()
+    }
+
     /// Chooses the services for the proxy of a Dataplane, and records what the choice depends on.
     pub fn choose(&self, world: &World, mesh: &MeshWorld, dataplane: &Resource, reads: &mut Reads) -> Chosen {
         let mut chosen = Chosen::default();
@@ -76,7 +90,7 @@ impl Demand {
             reads.add(&Topic::Address(*address));
             match mesh.directory.at(*address) {
                 Some(kri) => wanted.push((kri.clone(), cause)),
-                None if self.scans => {}
+                None if self.scans || self.is_pod_lookup(mesh, *address) => {}
                 None => drop(chosen.vacant.insert(*address)),
             }
         }
@@ -95,16 +109,17 @@ impl Demand {
                 continue;
             }
             reads.looked_for(Some(&kri.name));
-            let Some(address) = mesh.directory.address(&kri) else { continue };
-            if mesh.directory.is_of_pod(address) {
-                chosen.pods.insert(address);
-                reads.add(&Topic::Address(address));
-            }
-            // Envoy asks for an address only once, so it gets all services of that address.
-            for kri in mesh.directory.all_at(address) {
-                reads.looked_for(Some(&kri.name));
-                let counted_as = Vec::new();
-                chosen.services.entry(kri.clone()).or_insert(ChosenService { cause, counted_as });
+            for address in mesh.directory.addresses_of(&kri) {
+                if mesh.directory.is_of_pod(address) {
+                    chosen.pods.insert(address);
+                    reads.add(&Topic::Address(address));
+                }
+                // Envoy asks for an address only once, so it gets all services of that address.
+                for kri in mesh.directory.all_at(address) {
+                    reads.looked_for(Some(&kri.name));
+                    let counted_as = Vec::new();
+                    chosen.services.entry(kri.clone()).or_insert(ChosenService { cause, counted_as });
+                }
             }
         }
         chosen

@@ -6,10 +6,13 @@
 //! those services are deleted or the control plane restarts. Source of the order in which names are assigned: Kuma,
 //! `pkg/core/resources/apis/hostnamegenerator/hostname/generator.go`. Kuma detects hostname collisions only within one resource kind; here
 //! a hostname has one address across all kinds.
+//!
+//! Every destination has one IPv4 address, to which its hostnames resolve: the one from its cluster, or else a virtual IP. It may also have
+//! an IPv6 address from its cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     sync::{Arc, OnceLock},
 };
 
@@ -26,33 +29,17 @@ use ursa_model::{
 };
 use ursa_policy::{Destination, Parsed};
 
-use crate::services::is_local;
+use crate::{ranges::{Range, VirtualIps}, services::is_local};
 
-mod ranges;
+mod cover;
 mod records;
 pub mod status;
 
-pub use ranges::Range;
 pub use records::Records;
 
-/// For each kind of destination, the first octet of its virtual IPs. Source: Kuma, `ipam` in `pkg/config/app/kuma-cp/config.go`.
-const RANGES: [(Kind, u8); 3] = [
-    (Kind::MeshService, 241),
-    (Kind::MeshExternalService, 242),
-    (Kind::MeshMultiZoneService, 243),
-];
-/// All ranges of virtual IPs.
-pub const VIRTUAL: [Ipv4Addr; 3] = [
-    Ipv4Addr::new(241, 0, 0, 0),
-    Ipv4Addr::new(242, 0, 0, 0),
-    Ipv4Addr::new(243, 0, 0, 0),
-];
-/// Length of the prefixes in [`VIRTUAL`].
-pub const VIRTUAL_BITS: u32 = 8;
 /// Number of addresses at each end of a range that are never assigned. Programs connect to such an
 /// address to test whether their traffic is redirected.
 const MARGIN: u32 = 256;
-const USABLE: u32 = (1 << 24) - 2 * MARGIN;
 /// The suffix of the default hostnames. A sidecar resolves these names through the zone control
 /// plane, never through a nameserver.
 const DOMAIN: &str = ".mesh.local";
@@ -60,11 +47,6 @@ const DOMAIN: &str = ".mesh.local";
 pub(crate) const BUILT_IN: &str = "built-in";
 /// Label of a MeshService. With the value `true`, the service is one Pod behind a headless Service.
 pub const HEADLESS: &str = "k8s.kuma.io/is-headless-service";
-
-/// Whether an address is in one of the ranges [`VIRTUAL`].
-pub fn is_virtual(address: Ipv4Addr) -> bool {
-    RANGES.iter().any(|(_, octet)| *octet == address.octets()[0])
-}
 
 /// HostnameGenerators, sorted by priority. If two generators produce the same hostname, the earlier one wins.
 pub type Generators = Arc<[Arc<Parsed<HostnameGenerator>>]>;
@@ -109,14 +91,16 @@ pub struct Directory {
     /// The zone in which names are resolved.
     zone: Arc<str>,
     generators: Generators,
+    pub virtual_ips: VirtualIps,
     addresses: RedBlackTreeMapSync<Kri, Ipv4Addr>,
+    ipv6: RedBlackTreeMapSync<Kri, IpAddr>,
     /// The destinations at each address. A Pod's address has one for each of its headless Services.
-    taken: RedBlackTreeMapSync<Ipv4Addr, BTreeSet<Kri>>,
+    taken: RedBlackTreeMapSync<IpAddr, BTreeSet<Kri>>,
     claims: RedBlackTreeMapSync<Arc<str>, BTreeSet<Claim>>,
     /// For each parent domain of a hostname, the number of hostnames below it.
     parents: RedBlackTreeMapSync<Arc<str>, usize>,
     /// The addresses in `taken` that are those of Pods.
-    pods: RedBlackTreeSetSync<Ipv4Addr>,
+    pods: RedBlackTreeSetSync<IpAddr>,
     /// The hostnames outside of [`DOMAIN`].
     custom: RedBlackTreeSetSync<Arc<str>>,
     /// Counts the changes of destinations that have a hostname outside of [`DOMAIN`].
@@ -132,7 +116,9 @@ impl Directory {
         let mut next = Self {
             zone: zone.into(),
             generators,
+            virtual_ips: self.virtual_ips,
             addresses: self.addresses.clone(),
+            ipv6: self.ipv6.clone(),
             taken: self.taken.clone(),
             pods: self.pods.clone(),
             ..Self::default()
@@ -176,7 +162,7 @@ impl Directory {
             }
         }
         if let Some((kri, after)) = after.and_then(|after| Some((Kri::of(after)?, after))) {
-            self.give_address(kri, of_cluster(after), after.label(HEADLESS) == Some("true"));
+            self.give_addresses(&kri, &of_cluster(after), after.label(HEADLESS) == Some("true"));
         }
         let moved = owners.iter().filter_map(|(hostname, before)| {
             let now = self.owner(hostname);
@@ -208,48 +194,67 @@ impl Directory {
         self.claims.get(hostname)?.first()
     }
 
-    /// Takes the address from a deleted destination.
+    /// Takes the addresses from a deleted destination.
     pub fn release(&mut self, kri: &Kri) {
-        let Some(address) = self.addresses.get(kri).copied() else { return };
-        let others: BTreeSet<Kri> = self.all_at(address).filter(|other| *other != kri).cloned().collect();
-        self.addresses.remove_mut(kri);
-        if others.is_empty() {
-            self.taken.remove_mut(&address);
-            self.pods.remove_mut(&address);
-        } else {
-            self.taken.insert_mut(address, others);
+        for address in self.addresses_of(kri) {
+            let others: BTreeSet<Kri> = self.all_at(address).filter(|other| *other != kri).cloned().collect();
+            if others.is_empty() {
+                self.taken.remove_mut(&address);
+                self.pods.remove_mut(&address);
+            } else {
+                self.taken.insert_mut(address, others);
+            }
         }
+        self.addresses.remove_mut(kri);
+        self.ipv6.remove_mut(kri);
         self.all = Arc::default();
     }
 
-    fn give_address(&mut self, kri: Kri, of_cluster: Option<Ipv4Addr>, is_pod: bool) {
-        // The cluster decides who has its addresses. Only a virtual IP of another destination is not shared.
-        if let Some(address) = of_cluster.filter(|address| !is_virtual(*address) || !self.taken.contains_key(address)) {
-            self.release(&kri);
-            if is_pod {
-                self.pods.insert_mut(address);
+    fn give_addresses(&mut self, kri: &Kri, of_cluster: &[IpAddr], is_pod: bool) {
+        let earlier = self.address(kri).map(IpAddr::V4);
+        if earlier.is_some() && of_cluster.is_empty() {
+            return;
+        }
+        self.release(kri);
+        for address in of_cluster {
+            // The cluster decides who has its addresses. Only a virtual IP of another destination is not shared.
+            if !self.virtual_ips.contains(*address) || !self.taken.contains_key(address) {
+                self.give(kri, *address);
+                if is_pod {
+                    self.pods.insert_mut(*address);
+                }
             }
-            self.addresses.insert_mut(kri.clone(), address);
-            self.taken.insert_mut(address, self.all_at(address).cloned().chain([kri]).collect());
-            return;
         }
-        let Some((_, octet)) = RANGES.iter().find(|(kind, _)| kind.descriptor().short == kri.short) else {
-            return;
+        if !self.addresses.contains_key(kri)
+            && let Some(address) = earlier.filter(|address| self.virtual_ips.contains(*address)).or_else(|| self.free_virtual_ip(kri))
+        {
+            self.give(kri, address);
+        }
+    }
+
+    fn give(&mut self, kri: &Kri, address: IpAddr) {
+        match address {
+            IpAddr::V4(address) => self.addresses.insert_mut(kri.clone(), address),
+            IpAddr::V6(_) => self.ipv6.insert_mut(kri.clone(), address),
+        }
+        self.taken.insert_mut(address, self.all_at(address).chain([kri]).cloned().collect());
+    }
+
+    /// Returns the virtual IP for a new destination, or `None` if its range is full.
+    fn free_virtual_ip(&self, kri: &Kri) -> Option<IpAddr> {
+        let Range { first: IpAddr::V4(first), bits } = self.virtual_ips.of_kind(kri.kind()?)? else {
+            return None;
         };
-        if self.addresses.contains_key(&kri) {
-            return;
-        }
-        let range = u32::from(Ipv4Addr::new(*octet, 0, 0, 0));
-        let home = home(&kri);
-        let places = (0..USABLE).map(|step| (home + step) % USABLE);
-        let address = places
-            .map(|place| Ipv4Addr::from(range + MARGIN + place))
-            .find(|address| !self.taken.contains_key(address));
-        // Only a full range has no free address. That takes 16 million services, more than a zone can store.
-        if let Some(address) = address {
-            self.addresses.insert_mut(kri.clone(), address);
-            self.taken.insert_mut(address, [kri].into());
-        }
+        let usable = u32::MAX.checked_shr(bits)?.checked_sub(2 * MARGIN)? + 1;
+        let home = hash(kri) % usable;
+        let mut all = (0..usable).map(|step| IpAddr::V4(Ipv4Addr::from_bits(first.to_bits() + MARGIN + (home + step) % usable)));
+        all.find(|address| !self.taken.contains_key(address))
+    }
+
+    /// Returns a destination's IPv4 address, and then its IPv6 address if it has one. The section of the KRI is ignored.
+    pub fn addresses_of(&self, kri: &Kri) -> impl Iterator<Item = IpAddr> + use<> {
+        let ipv6 = (!self.ipv6.is_empty()).then(|| self.ipv6.get(&kri.clone().with_section("")).copied());
+        self.address(kri).map(IpAddr::V4).into_iter().chain(ipv6.flatten())
     }
 
     /// Returns the virtual IP of a destination. The section of the KRI is ignored.
@@ -261,22 +266,22 @@ impl Directory {
     }
 
     /// Returns the KRI of the first destination that has this address.
-    pub fn at(&self, address: Ipv4Addr) -> Option<&Kri> {
+    pub fn at(&self, address: IpAddr) -> Option<&Kri> {
         self.all_at(address).next()
     }
 
     /// Returns the KRIs of all destinations that have this address.
-    pub fn all_at(&self, address: Ipv4Addr) -> impl Iterator<Item = &Kri> {
+    pub fn all_at(&self, address: IpAddr) -> impl Iterator<Item = &Kri> {
         self.taken.get(&address).into_iter().flatten()
     }
 
     /// Whether a Pod behind a headless Service has this address.
-    pub fn is_of_pod(&self, address: Ipv4Addr) -> bool {
+    pub fn is_of_pod(&self, address: IpAddr) -> bool {
         self.pods.contains(&address)
     }
 
     /// Returns the addresses of all destinations, sorted.
-    pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.taken.keys().copied()
     }
 
@@ -342,19 +347,19 @@ impl Directory {
     }
 }
 
-/// Returns the cluster IP of a Service in this zone's Kubernetes cluster. It is used as the virtual
-/// IP, because applications already call that address.
-pub(crate) fn of_cluster(resource: &Resource) -> Option<Ipv4Addr> {
+/// Returns the addresses of a Service or Pod in this zone's Kubernetes cluster, at most one of each IP family.
+pub(crate) fn of_cluster(resource: &Resource) -> Vec<IpAddr> {
     let is_ours = resource.label(labels::MANAGED_BY) == Some(K8S_CONTROLLER) && is_local(resource);
-    let status: MeshServiceStatus = resource.status().ok().filter(|_| is_ours)?;
-    status.vips.first()?.ip.parse().ok()
+    let status: Option<MeshServiceStatus> = is_ours.then(|| resource.status().ok()).flatten();
+    let all = || status.iter().flat_map(|status| &status.vips).filter_map(|vip| vip.ip.parse::<IpAddr>().ok());
+    all().find(IpAddr::is_ipv4).into_iter().chain(all().find(IpAddr::is_ipv6)).collect()
 }
 
-/// Returns the offset in the virtual IP range that a service gets if there is no collision. The offset is a hash of the service's KRI.
-fn home(kri: &Kri) -> u32 {
+/// Returns the hash that chooses a service's virtual IP.
+fn hash(kri: &Kri) -> u32 {
     let hash = Sha256::digest(kri.to_string().as_bytes());
     let [a, b, c, d, ..] = *hash.as_slice() else { return 0 };
-    u32::from_be_bytes([a, b, c, d]) % USABLE
+    u32::from_be_bytes([a, b, c, d])
 }
 
 #[cfg(test)]

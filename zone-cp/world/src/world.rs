@@ -25,6 +25,7 @@ use crate::{
     external_sources::{ExternalData, IdTokens, KeySets},
     identity,
     proxy::{ProxyId, Stream, Streams, Svids},
+    ranges::VirtualIps,
 };
 
 mod credentials;
@@ -74,6 +75,8 @@ pub struct Inputs {
 #[derive(Clone, Debug)]
 pub struct World {
     pub zone: ZoneName,
+    /// The zone's ranges of virtual IPs. Set them before the first call of [`World::next`].
+    pub virtual_ips: VirtualIps,
     /// Sequence number of this snapshot within this process. Several snapshots may have the same store revision, because some inputs do not
     /// come from the store.
     pub number: u64,
@@ -99,6 +102,7 @@ impl World {
     pub fn empty(zone: ZoneName) -> Self {
         Self {
             zone,
+            virtual_ips: VirtualIps::default(),
             number: 0,
             zone_revision: 0,
             history: HistoryId::default(),
@@ -160,6 +164,7 @@ impl World {
                 _ => {
                     let mut next = old.map_or_else(MeshWorld::default, |old| old.as_ref().clone());
                     next.mesh = name.clone();
+                    next.directory.virtual_ips = self.virtual_ips;
                     next.zone = self.zone.as_str().into();
                     let mut found = next.follow(&inputs, &generators, view, of_mesh.filter(|_| old.is_some()));
                     if settings_of(&next) != settings {
@@ -188,6 +193,7 @@ impl World {
         memory.follow(view, configs, &mut changes);
         Self {
             zone: self.zone.clone(),
+            virtual_ips: self.virtual_ips,
             number: self.number + 1,
             zone_revision: view.revision(),
             history: view.history_id(),

@@ -73,7 +73,8 @@ impl<'a> Port<'a> {
 
     /// Returns the ports of a proxy that are not HTTP.
     fn not_http(proxy: &'a Parsed<Dataplane>, survey: &'a Survey) -> Vec<Self> {
-        let inbounds = Self::inbounds(proxy).filter(|(_, inbound)| !is_http(inbound.protocol()));
+        let is_unlisted = |inbound: &Inbound| inbound.is_ignored() && ursa_model::service_labels::is_pod(&proxy.resource);
+        let inbounds = Self::inbounds(proxy).filter(|(_, inbound)| !is_http(inbound.protocol()) && !is_unlisted(inbound));
         let mut ports: Vec<Self> = inbounds.map(|(port, _)| port).collect();
         let mut add = |section: String, entrance| ports.push(Self { proxy, section, entrance });
         let networking = &proxy.spec.networking;

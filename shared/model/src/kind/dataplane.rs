@@ -293,6 +293,11 @@ impl Inbound {
         self.state == InboundState::Ready && self.health.as_ref().is_none_or(|h| h.ready)
     }
 
+    /// Whether no service leads to the inbound. It takes calls to the proxy's own address, and says nothing about the proxy's health.
+    pub fn is_ignored(&self) -> bool {
+        self.state == InboundState::Ignored
+    }
+
     /// The application's protocol. Defaults to `tcp`.
     pub fn protocol(&self) -> &str {
         if self.protocol.is_empty() { "tcp" } else { &self.protocol }

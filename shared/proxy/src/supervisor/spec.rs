@@ -15,6 +15,8 @@ const TELLS_REFUSALS: &str = "feature-tells-refusals";
 /// Ursa's own feature flag: this program asks the zone control plane to resolve unknown hostnames, and tells Envoy when that control plane
 /// is unreachable.
 const ON_DEMAND: &str = "feature-destinations-on-demand";
+/// Ursa's own feature flag: this program tells Envoy when calls to the addresses of Pods must not wait for the zone control plane.
+const POD_ADDRESSES: &str = "feature-pod-addresses";
 /// Key of the proxy's instance id in the Envoy node's dynamic metadata. The id changes with every restart, so a delayed drain request from
 /// an earlier process cannot take the current process out of load balancing.
 const INSTANCE: &str = "ursa.io/instance";
@@ -96,6 +98,7 @@ impl ProxySpec {
             (TRANSPARENT_PROXY, self.transparent_proxy.is_some()),
             (TELLS_REFUSALS, true),
             (ON_DEMAND, !self.bind_outbounds),
+            (POD_ADDRESSES, !self.bind_outbounds),
             (token::FEATURE, true),
             (ursa_traffic::outcome::FEATURE, true),
             (ursa_traffic::outcome::OUTSIDE_FEATURE, true),

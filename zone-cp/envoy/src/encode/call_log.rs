@@ -10,7 +10,7 @@ use envoy_types::{
     },
     util::pack_any,
 };
-use ursa_traffic::{call_log, outside};
+use ursa_traffic::{call_log, outcome, outside};
 
 use crate::plan::{Listener, listener::Counting};
 
@@ -27,7 +27,7 @@ pub(super) fn of_calls(counting: &Counting, is_http: bool) -> Option<AccessLog> 
         filter: Some(AccessLogFilter {
             filter_specifier: Some(switch),
         }),
-        ..logger(call_log::format(&counting.listener, is_http))
+        ..logger(call_log::format(&counting.listener, is_http).replace(outcome::CLUSTER, super::outcomes::cluster(counting)))
     })
 }
 

@@ -4,6 +4,7 @@
 use envoy_types::{
     pb::{
         envoy::{
+            config::core::v3::RuntimeFractionalPercent,
             config::listener::v3::{
                 ListenerFilter, ListenerFilterChainMatchPredicate as PortMatch, listener_filter,
                 listener_filter_chain_match_predicate::{MatchSet, Rule},
@@ -14,10 +15,10 @@ use envoy_types::{
                     common_inputs::network::v3::{
                         ApplicationProtocolInput, DestinationIpInput, DestinationPortInput, ServerNameInput, TransportProtocolInput,
                     },
-                    input_matchers::ip::v3::Ip,
+                    input_matchers::{ip::v3::Ip, runtime_fraction::v3::RuntimeFraction},
                 },
             },
-            r#type::v3::Int32Range,
+            r#type::v3::{FractionalPercent, Int32Range},
         },
         google::protobuf::{Any, StringValue},
         xds::r#type::matcher::v3::{
@@ -67,11 +68,21 @@ fn is_within(ranges: &[Prefix]) -> Option<Predicate> {
     (!ranges.is_empty()).then(|| custom("ip", pack_any(DestinationIpInput {}), "networks", pack_any(networks)))
 }
 
+/// Builds the condition that a runtime value is 100. It is 0 by default. Source: Envoy, `input_matchers/runtime_fraction/matcher.h`.
+fn is_set(key: &str) -> Predicate {
+    let runtime_fraction = Some(RuntimeFractionalPercent {
+        default_value: Some(FractionalPercent::default()),
+        runtime_key: key.into(),
+    });
+    custom("port", pack_any(DestinationPortInput {}), "runtime", pack_any(RuntimeFraction { runtime_fraction, seed: 0 }))
+}
+
 fn conditions(traffic: &Traffic) -> Vec<Predicate> {
     let mut all = Vec::new();
     all.extend(is_within(&traffic.to));
-    all.extend(is_within(&traffic.except).map(|within| Predicate {
-        match_type: Some(MatchType::NotMatcher(Box::new(within))),
+    let exceptions = is_within(&traffic.except).into_iter().chain(traffic.unless.map(is_set));
+    all.extend(exceptions.map(|exception| Predicate {
+        match_type: Some(MatchType::NotMatcher(Box::new(exception))),
     }));
     if let Some(port) = traffic.port {
         all.push(single(

@@ -52,6 +52,9 @@ use crate::plan::{
 /// would speak HTTP/1 if `kuma` were negotiated.
 pub(super) const ALPN: &str = "kuma";
 
+/// How long a sidecar keeps its connection to a Pod that it no longer calls. With Envoy's 5 s, each scrape would need a TLS handshake.
+const UNUSED_POD: Duration = Duration::from_secs(120);
+
 pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
     let (kind, eds, load) = match &cluster.members {
         Members::Eds => (
@@ -119,6 +122,7 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
         .into(),
         lb_policy: lb_policy.into(),
         lb_config,
+        cleanup_interval: (kind == DiscoveryType::OriginalDst && cluster.tls.is_some()).then(|| duration(UNUSED_POD)),
         upstream_bind_config: cluster.source.map(|ip| BindConfig {
             source_address: Some(ip_and_port(&Socket { ip, port: 0 })),
             ..BindConfig::default()

@@ -301,7 +301,7 @@ pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
             .chain(
                 http.counted_as
                     .iter()
-                    .flat_map(|counting| outcomes::of_requests(&counting.listener)),
+                    .flat_map(outcomes::of_requests),
             )
             .chain(http.counted_as.as_ref().and_then(|counting| call_log::of_calls(counting, true)))
             .collect(),
@@ -416,7 +416,7 @@ pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
             .chain(
                 tcp.counted_as
                     .iter()
-                    .flat_map(|counting| outcomes::of_connections(&counting.listener)),
+                    .flat_map(outcomes::of_connections),
             )
             .chain(tcp.counted_as.as_ref().and_then(|counting| call_log::of_calls(counting, false)))
             .chain(handshake::denials(tcp))

@@ -42,6 +42,7 @@ use super::{
     common::uint,
     predicate::{act, single},
 };
+use crate::plan::listener::Counting;
 
 /// The action that a stats logger takes when the value of a counter's tag matches a rule.
 #[derive(Clone, Copy)]
@@ -51,9 +52,10 @@ enum Action {
     SetTag(&'static str),
 }
 
-/// Builds the loggers of an HTTP connection manager. `listener` names the destination of its calls.
-pub(super) fn of_requests(listener: &str) -> Vec<AccessLog> {
-    let call = tag("call", &format!("{HTTP_RESULT} {CLUSTER} {}", escape(listener)));
+/// Builds the loggers of an HTTP connection manager.
+pub(super) fn of_requests(counted: &Counting) -> Vec<AccessLog> {
+    let (listener, cluster) = (&counted.listener, cluster(counted));
+    let call = tag("call", &format!("{HTTP_RESULT} {cluster} {}", escape(listener)));
     let rules = HTTP_NO_FAILURE.map(|start| (MatchPattern::Prefix(start.into()), Action::DropCounter));
     let only_failures = with_rules(tag("result", HTTP_RESULT), rules, Action::DropTag);
     let mut calls = counting(CALLS, "http", vec![call]);
@@ -66,7 +68,7 @@ pub(super) fn of_requests(listener: &str) -> Vec<AccessLog> {
         unit: Unit::Milliseconds.into(),
         value_format: "%DURATION%".into(),
     }));
-    loggers(listener, pack(calls), only_failures)
+    loggers(listener, cluster, pack(calls), only_failures)
 }
 
 /// Makes the TCP proxy of an inbound count each connection at its start, because a pool may close none for weeks. Its other loggers
@@ -103,9 +105,10 @@ pub(super) fn with_starts(listener: Option<&str>, mut proxy: TcpProxy) -> TcpPro
     proxy
 }
 
-/// Builds the loggers of a TCP proxy. `listener` names the destination of its calls.
-pub(super) fn of_connections(listener: &str) -> Vec<AccessLog> {
-    let call = tag("call", &format!("{TCP_RESULT} {CLUSTER} {}", escape(listener)));
+/// Builds the loggers of a TCP proxy.
+pub(super) fn of_connections(counted: &Counting) -> Vec<AccessLog> {
+    let (listener, cluster) = (&counted.listener, cluster(counted));
+    let call = tag("call", &format!("{TCP_RESULT} {cluster} {}", escape(listener)));
     let brief = MatchPattern::SafeRegex(RegexMatcher {
         regex: BRIEF.1.into(),
         engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
@@ -114,18 +117,23 @@ pub(super) fn of_connections(listener: &str) -> Vec<AccessLog> {
     let rules = [(brief, Action::SetTag(BRIEF.0)), (silent(), Action::SetTag(SILENT.0))];
     let answer = with_rules(tag("answer", TCP_BYTES), rules, Action::DropTag);
     let only_silent = with_rules(tag("answer", TCP_BYTES), [(silent(), Action::DropTag)], Action::DropCounter);
-    loggers(listener, logger(CALLS, "tcp", vec![call, answer]), only_silent)
+    loggers(listener, cluster, logger(CALLS, "tcp", vec![call, answer]), only_silent)
 }
 
 /// Returns the `calls` logger, plus a second logger that counts failures by instance. `filter` drops successful calls from the second
 /// logger. A passthrough listener gets only the first logger, because addresses outside of the mesh would use up the counters.
 /// So does an inbound, which has one instance.
-fn loggers(listener: &str, calls: AccessLog, filter: Tag) -> Vec<AccessLog> {
-    let failures = || logger(FAILURES, "calls", vec![filter, tag("at", &format!("{CLUSTER} {HOST}"))]);
+fn loggers(listener: &str, cluster: &str, calls: AccessLog, filter: Tag) -> Vec<AccessLog> {
+    let failures = || logger(FAILURES, "calls", vec![filter, tag("at", &format!("{cluster} {HOST}"))]);
     [calls]
         .into_iter()
         .chain((listener != PASSTHROUGH && !listener.starts_with(INBOUND)).then(failures))
         .collect()
+}
+
+/// Returns the log format for the name of the called cluster.
+pub(super) fn cluster(counted: &Counting) -> &'static str {
+    if counted.by_stat_name { "%UPSTREAM_CLUSTER%" } else { CLUSTER }
 }
 
 fn escape(text: &str) -> String {

@@ -14,9 +14,9 @@ use ursa_policy::{ResourceRules, callable};
 use ursa_zone_world::world::MeshWorld;
 
 use super::{
-    MeshCache, SharedParts, build_to,
+    MeshCache, SharedParts,
     eds::{EdsCluster, add_endpoints},
-    virtual_ips::{virtual_socket, yields},
+    virtual_ips::{listen, yields},
 };
 use crate::{
     Builder, Reads,
@@ -58,6 +58,7 @@ struct Basis {
     has_call_log: bool,
     window: Option<u32>,
     has_endpoint_labels: bool,
+    has_ipv6: bool,
     /// The value of the mesh's `surroundings_as_of` marker, compared by pointer. It changes with everything in the mesh except policies and
     /// this zone's proxies.
     surroundings: Arc<()>,
@@ -128,6 +129,7 @@ impl Basis {
             has_call_log: builder.has_call_log,
             window: builder.capacity.map(crate::capacity::listener_window),
             has_endpoint_labels: builder.matched.reads_endpoint_labels,
+            has_ipv6: builder.redirected.ipv6,
             surroundings: builder.mesh.surroundings_as_of.clone(),
         }
     }
@@ -137,6 +139,7 @@ impl Basis {
             && (&self.tracer, self.counts_outcomes, self.has_call_log, self.window)
                 == (&other.tracer, other.counts_outcomes, other.has_call_log, other.window)
             && self.has_endpoint_labels == other.has_endpoint_labels
+            && self.has_ipv6 == other.has_ipv6
             && self.caller.same(&other.caller)
     }
 }
@@ -272,9 +275,7 @@ fn make(proxy: &Builder<'_>) -> Part {
         ..*proxy
     };
     for (kri, backend) in callable(builder.dataplane, builder.destinations) {
-        if let Some(socket) = virtual_socket(builder.mesh, &kri, &backend).filter(|_| !yields(builder.mesh, &kri, &backend)) {
-            build_to(&mut builder, &backend, socket, Source::HandedOver);
-        }
+        listen(&mut builder, &kri, &backend, Source::HandedOver, |ip| !yields(proxy.mesh, ip, &backend));
     }
     if let Some(tracer) = &builder.tracer {
         tracer.trace(&mut builder.plan);

@@ -1,10 +1,10 @@
 //! The outbounds that applications call by name: a listener at the virtual IP of each destination.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use ursa_model::{Kind, Kri};
 use ursa_policy::{Backend, Destination, callable, names_of_callable};
-use ursa_zone_world::{changes::Topic, demand::Chosen, directory::Records, world::MeshWorld};
+use ursa_zone_world::{changes::Topic, demand::Chosen, directory::Records, pods, world::MeshWorld};
 
 use super::{all, build_to};
 use crate::{
@@ -12,20 +12,30 @@ use crate::{
     plan::{Socket, listener::Source},
 };
 
-/// Returns the virtual IP and port of a destination's port, or `None` if the destination has no virtual IP.
-pub(super) fn virtual_socket(mesh: &MeshWorld, kri: &Kri, backend: &Backend<'_>) -> Option<Socket> {
-    Some(Socket {
-        ip: mesh.directory.address(kri)?.into(),
-        port: u16::try_from(backend.port.port).ok()?,
-    })
+/// Builds the listeners for one port of a destination, at those of its addresses that `is_wanted` accepts. Returns whether it accepts any.
+pub(super) fn listen(builder: &mut Builder<'_>, kri: &Kri, backend: &Backend<'_>, source: Source, is_wanted: impl Fn(IpAddr) -> bool) -> bool {
+    let (directory, Ok(port)) = (&builder.mesh.directory, u16::try_from(backend.port.port)) else {
+        return false;
+    };
+    let mut addresses = directory.addresses_of(kri).filter(|ip| is_wanted(*ip));
+    let Some(ip) = addresses.next().filter(IpAddr::is_ipv4) else {
+        return false;
+    };
+    // A proxy's list may name several headless Services for one port of a Pod. The first one serves it.
+    let is_free = |ip: &IpAddr| !directory.is_of_pod(*ip) || !builder.has_listener_at(*ip, port);
+    let second = addresses.find(is_free);
+    if is_free(&ip) {
+        build_to(builder, backend, Socket { ip, port }, second, source);
+    }
+    true
 }
 
 /// Whether an older service has the same address and port. Several headless Services may list one port of a Pod. The oldest serves it, so
 /// that a new one replaces no listener. Ages are compared in seconds, because Kubernetes stores them so.
-pub(super) fn yields(mesh: &MeshWorld, kri: &Kri, backend: &Backend<'_>) -> bool {
-    let Some(address) = mesh.directory.address(kri).filter(|address| mesh.directory.is_of_pod(*address)) else {
+pub(super) fn yields(mesh: &MeshWorld, address: IpAddr, backend: &Backend<'_>) -> bool {
+    if !mesh.directory.is_of_pod(address) {
         return false;
-    };
+    }
     let order = |destination: &Destination| (destination.resource().created.0 / 1000, destination.kri());
     let has_port = |other: &&Destination| other.ports().iter().any(|port| port.port == backend.port.port);
     let others = mesh.directory.all_at(address).filter_map(|other| mesh.destinations.get(other));
@@ -43,10 +53,10 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
         Some(names) => names.iter().for_each(|name| builder.reads.looked_for(name.as_deref())),
     }
     let networking = &builder.dataplane.spec.networking;
-    let own = own_address(builder);
+    let own = own_addresses(builder);
     // A MeshProxyPatch may modify any resource, so a proxy with such a policy cannot share its outbounds with other proxies.
     let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
-    if listed.is_none() && networking.outbound.is_empty() && own.is_none() && !is_patched && source == Source::HandedOver {
+    if listed.is_none() && networking.outbound.is_empty() && own.is_empty() && !is_patched && source == Source::HandedOver {
         let outbounds = all::of(builder);
         builder.reads.all_of(outbounds.reads());
         builder.endpoint_source = Some(outbounds.endpoint_source(builder.for_all));
@@ -55,10 +65,9 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
     }
     let mut called = BTreeMap::new();
     for (kri, backend) in callable(builder.dataplane, destinations) {
-        let socket = virtual_socket(mesh, &kri, &backend).filter(|socket| own.is_none_or(|own| socket.ip != own));
         // A proxy with a list may lack the older service.
-        if let Some(socket) = socket.filter(|_| listed.is_some() || !yields(mesh, &kri, &backend)) {
-            build_to(builder, &backend, socket, source);
+        let is_wanted = |ip: IpAddr| !own.contains(&ip) && (listed.is_some() || !yields(mesh, ip, &backend));
+        if listen(builder, &kri, &backend, source, is_wanted) {
             called.insert(kri.with_section(""), backend.destination);
         }
     }
@@ -71,7 +80,7 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
 /// Builds a listener for each port of the `chosen` services, for a proxy that loads services on demand instead of getting all of them.
 /// Returns the records for the proxy's DNS resolver.
 pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc<Records> {
-    let (mesh, own) = (builder.mesh, own_address(builder));
+    let (mesh, own) = (builder.mesh, own_addresses(builder));
     let mut destinations = Vec::new();
     for (kri, service) in &mut chosen.services {
         let Some(destination) = mesh.destinations.get(kri) else { continue };
@@ -79,10 +88,7 @@ pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc
         let earlier_clusters = builder.eds_clusters.len();
         for port in destination.ports() {
             let backend = Backend { destination, port };
-            let socket = virtual_socket(mesh, kri, &backend).filter(|socket| own.is_none_or(|own| socket.ip != own));
-            if let Some(socket) = socket.filter(|_| !yields(mesh, kri, &backend)) {
-                build_to(builder, &backend, socket, Source::HandedOver);
-            }
+            listen(builder, kri, &backend, Source::HandedOver, |ip| !own.contains(&ip) && !yields(mesh, ip, &backend));
         }
         let clusters = builder.eds_clusters.iter().skip(earlier_clusters);
         service.counted_as.extend(clusters.map(|cluster| cluster.name.clone()));
@@ -92,10 +98,9 @@ pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc
     Arc::new(mesh.directory.partial_records(destinations.into_iter()))
 }
 
-/// Returns the proxy's own address if that address is also a destination, as for a Pod behind a
-/// headless Service. No outbound may listen there, because the proxy's inbounds already do.
-pub(crate) fn own_address(builder: &mut Builder<'_>) -> Option<Ipv4Addr> {
-    let own = builder.dataplane.spec.networking.address.parse().ok()?;
-    builder.reads.add(&Topic::Address(own));
-    builder.mesh.directory.at(own).map(|_| own)
+/// Returns those of the proxy's own addresses that are also destinations, as for a Pod behind a headless Service. No outbound may listen
+/// there, because the proxy's inbounds already do.
+pub(crate) fn own_addresses(builder: &mut Builder<'_>) -> Vec<IpAddr> {
+    pods::addresses(builder.dataplane).for_each(|own| builder.reads.add(&Topic::Address(own)));
+    pods::addresses(builder.dataplane).filter(|own| builder.mesh.directory.at(*own).is_some()).collect()
 }

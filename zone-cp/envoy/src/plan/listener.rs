@@ -9,6 +9,7 @@ use std::{
 
 use serde::Serialize;
 use ursa_model::kind::mesh_trace::Tag;
+use ursa_zone_world::ranges::Range;
 
 use super::{
     Extension, Socket, Target, Timeout,
@@ -59,12 +60,15 @@ pub struct Counting {
     pub listener: String,
     /// Whether the calls can also be tapped.
     pub has_call_log: bool,
+    /// Whether the calls count under the `stat_name` of their cluster.
+    pub by_stat_name: bool,
 }
 
 /// Serializes only the name if there is no call log. The hash of a chain names its filters, and an upgrade must not rename them.
 impl Serialize for Counting {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.has_call_log {
+            _ if self.by_stat_name => (&self.listener, self.has_call_log).serialize(serializer),
             true => (&self.listener, "call log").serialize(serializer),
             false => self.listener.serialize(serializer),
         }
@@ -106,6 +110,12 @@ pub struct Prefix {
     pub bits: u32,
 }
 
+impl From<Range> for Prefix {
+    fn from(Range { first, bits }: Range) -> Self {
+        Self { ip: first, bits }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Ports {
     /// Only these ports. The set is never empty.
@@ -124,6 +134,9 @@ pub struct Traffic {
     pub except: Vec<Prefix>,
     pub port: Option<u16>,
     pub speaks: Option<Speaks>,
+    /// No connection matches while Envoy's runtime value with this key is 100.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unless: Option<&'static str>,
 }
 
 /// The protocol that the first bytes of a connection reveal.
@@ -247,7 +260,16 @@ impl Handler {
         *counted_as = Some(Counting {
             listener: listener.to_owned(),
             has_call_log,
+            by_stat_name: false,
         });
+    }
+
+    /// Makes a handler that counts its calls use the `stat_name` of their cluster.
+    pub fn count_by_stat_name(&mut self) {
+        let (Self::Http(HttpManager { counted_as, .. }) | Self::Tcp(TcpProxy { counted_as, .. })) = self;
+        if let Some(counting) = counted_as {
+            counting.by_stat_name = true;
+        }
     }
 
     /// Returns the prefix of the handler's statistics.

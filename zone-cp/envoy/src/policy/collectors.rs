@@ -17,7 +17,7 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_zone_world::{changes::Topic, directory::is_virtual, world::MeshWorld};
+use ursa_zone_world::{changes::Topic, world::MeshWorld};
 
 use crate::{
     Builder,
@@ -95,13 +95,13 @@ impl Collector {
     /// Returns the port of the mesh's service that the collector's address names, or `None` if the collector is called directly.
     fn service<'a>(&self, builder: &mut Builder<'a>) -> Result<Option<ursa_policy::Backend<'a>>, String> {
         let (mesh, host) = (builder.mesh, self.host.trim_end_matches('.').to_ascii_lowercase());
-        let virtual_ip = host.parse().ok().filter(|ip| is_virtual(*ip));
+        let virtual_ip = host.parse().ok().filter(|ip| mesh.directory.virtual_ips.contains(*ip));
         // A name from a user's HostnameGenerator may also exist outside of the mesh.
         let is_only_in_mesh = virtual_ip.is_some() || host.ends_with(".mesh.local");
         if !is_only_in_mesh {
             builder.reads.add(&Topic::CustomNames);
         }
-        if let Some(address) = virtual_ip.or_else(|| mesh.directory.resolve(&host)).filter(|_| !self.is_tls) {
+        if let Some(address) = virtual_ip.or_else(|| mesh.directory.resolve(&host).map(Into::into)).filter(|_| !self.is_tls) {
             builder.reads.add(&Topic::Address(address));
             for destination in mesh.directory.all_at(address).filter_map(|kri| mesh.destinations.get(kri)) {
                 builder.reads.destination(destination.resource());

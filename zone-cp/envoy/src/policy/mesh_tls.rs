@@ -7,11 +7,13 @@ use ursa_model::{
     Kind,
     kind::{
         common::TargetKind,
+        dataplane::Dataplane,
         mesh_external_service::TlsVersion,
         mesh_tls::{Conf, Mode},
     },
+    service_labels::is_pod,
 };
-use ursa_policy::{InboundRules, Matched, Policies, Policy};
+use ursa_policy::{InboundRules, Matched, Parsed, Policies, Policy};
 
 use super::{Effect, Inbound};
 use crate::plan::tls::TlsTerms;
@@ -33,10 +35,16 @@ fn is_permissive(rules: &InboundRules) -> bool {
     rules.for_all::<Conf>().and_then(|conf| conf.mode) == Some(Mode::Permissive)
 }
 
-/// Whether every inbound accepts calls without the mesh's TLS.
-pub(crate) fn takes_plain_text(matched: &Matched) -> bool {
-    let mut inbounds = matched.inbound.values();
-    inbounds.all(|kinds| kinds.get(&Kind::MeshTLS).is_some_and(|rules| is_permissive(rules)))
+/// Whether a port that no service leads to accepts calls without the mesh's TLS. It does if all ports of services do, unless a policy sets
+/// the mode of its `section`.
+pub(crate) fn takes_plain_text(matched: &Matched, proxy: &Parsed<Dataplane>, section: Option<&str>) -> bool {
+    let mode = |section: &str| matched.inbound.get(section)?.get(&Kind::MeshTLS)?.for_all::<Conf>()?.mode;
+    if let Some(own) = section.and_then(mode) {
+        return own == Mode::Permissive;
+    }
+    let ignored = proxy.spec.networking.inbound.iter().filter(|inbound| inbound.is_ignored() && is_pod(&proxy.resource));
+    let ignored = Vec::from_iter(ignored.map(|inbound| inbound.section()));
+    matched.inbound.keys().all(|section| ignored.contains(section) || mode(section) == Some(Mode::Permissive))
 }
 
 impl TlsTerms {

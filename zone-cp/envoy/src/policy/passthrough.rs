@@ -96,6 +96,7 @@ impl<'a> ParsedMatch<'a> {
     fn traffic(&self, speaks: Option<Speaks>) -> Traffic {
         Traffic {
             except: Vec::new(),
+            unless: None,
             to: self.network.into_iter().collect(),
             port: self.port,
             speaks,
@@ -201,6 +202,7 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
             .collect();
         let traffic = Traffic {
             except: Vec::new(),
+            unless: None,
             to: Vec::new(),
             port,
             speaks: Some(Speaks::Http),

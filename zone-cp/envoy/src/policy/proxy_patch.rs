@@ -213,6 +213,7 @@ fn is_about(plan: &Plan, modification: &Modification, kind: XdsType, name: &str,
         let has = |(key, value): (&String, &String)| tags.and_then(|tags| tags.get(key)).is_some_and(|is| value == "*" || is == value);
         wanted.into_iter().flatten().all(has)
     };
+    let name = name.strip_suffix(names::SECOND_ADDRESS).unwrap_or(name);
     let of_filter = |change: &Option<Change<FilterMatch>>| {
         change.as_ref().is_some_and(|change| {
             change.matching.as_ref().is_none_or(|matching| {

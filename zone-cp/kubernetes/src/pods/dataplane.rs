@@ -6,7 +6,8 @@ use kube::ResourceExt;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
     kind::dataplane::{Dataplane, Gateway, Inbound, InboundState, NO_SERVICE_PORT, Networking, TransparentProxying},
-    service_labels::{NOT_READY, POD_PHASE, STARTING, TERMINATING},
+    kind::mesh_metric::MeshMetric,
+    service_labels::{EXCLUDED_PORT, NOT_READY, POD_PHASE, SECOND_ADDRESS, STARTING, TERMINATING, address_value},
 };
 use ursa_state::View;
 use ursa_zone_world::phase::{self, Phase};
@@ -14,15 +15,19 @@ use ursa_zone_world::phase::{self, Phase};
 use crate::{
     generated::{self, Translation},
     inject::{self, is_gateway, mesh_of},
-    pod_state::{address, is_ready},
+    pod_state::{address, addresses, is_ready, redirect_values},
     protocols::PodProtocols,
     reachable,
-    services::{Inbounds, TCP, is_endpoint, may_switch_to, ports, selects, target},
+    services::{Inbounds, TCP, declared, is_endpoint, may_switch_to, ports, selects, target},
 };
 
 /// Ports of the sidecar, to which the Pod's connections are redirected.
 const INBOUND: u32 = 15006;
 const OUTBOUND: u32 = 15001;
+/// The annotation by which many installations of Prometheus find a Pod's port for metrics.
+const SCRAPED_PORT: &str = "prometheus.io/port";
+/// Maximum number of a Pod's inbounds that no Service leads to. Each costs memory in its sidecar, and in those of its callers.
+const MAX_UNLISTED: usize = 32;
 
 fn state(is_ready: bool) -> InboundState {
     if is_ready { InboundState::Ready } else { InboundState::NotReady }
@@ -49,6 +54,42 @@ pub(super) fn inbounds(pod: &Pod, services: &[&Service], protocols: &PodProtocol
     inbounds
 }
 
+/// Whether a port is among the `excluded` ports and ranges, whose connections bypass the sidecar.
+fn is_excluded(excluded: &[String], port: u32) -> bool {
+    excluded.iter().any(|ports| {
+        let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+        first.trim().parse().is_ok_and(|first: u32| first <= port) && last.trim().parse().is_ok_and(|last: u32| port <= last)
+    })
+}
+
+/// Whether a MeshMetric makes sidecars serve metrics at this port themselves. Pods declare such a port for Prometheus.
+fn is_of_mesh_metric(view: &View, mesh: &str, port: u32) -> bool {
+    let policies = view.list_in(Kind::MeshMetric, mesh).filter_map(|policy| policy.spec::<MeshMetric>().ok());
+    let mut backends = policies.flat_map(|policy| policy.default.backends.unwrap_or_default());
+    backends.any(|backend| backend.prometheus.is_some_and(|prometheus| prometheus.port == port))
+}
+
+/// Adds an inbound for each other port that the Pod declares. Callers reach it only at the Pod's own address.
+fn add_unlisted(pod: &Pod, excluded: &[String], view: &View, inbounds: &mut Vec<Inbound>) {
+    let scraped = pod.annotations().get(SCRAPED_PORT).and_then(|port| port.parse::<std::num::NonZeroU16>().ok());
+    let all = declared(pod).map(|port| (port.container_port.unsigned_abs(), port.name.clone()));
+    let limit = inbounds.len() + MAX_UNLISTED;
+    for (port, name) in all.chain(scraped.map(|port| (u32::from(port.get()), None))) {
+        let is_new = ![INBOUND, OUTBOUND].contains(&port) && inbounds.iter().all(|other| other.port != port);
+        if is_new && inbounds.len() < limit && !is_excluded(excluded, port) && !is_of_mesh_metric(view, mesh_of(pod), port) {
+            // Two containers may give different ports one name.
+            let name = name.filter(|name| inbounds.iter().all(|other| other.name != *name));
+            inbounds.push(Inbound {
+                port,
+                name: name.unwrap_or_default(),
+                protocol: TCP.to_owned(),
+                state: InboundState::Ignored,
+                ..Inbound::default()
+            });
+        }
+    }
+}
+
 /// Returns the label [`POD_PHASE`] of a Pod, whose Dataplane is `stored`. A Pod that was ready and has failed since then gets none.
 fn pod_phase(pod: &Pod, stored: Option<&Resource>) -> Option<&'static str> {
     if pod.metadata.deletion_timestamp.is_some() {
@@ -73,10 +114,11 @@ pub(super) fn of_pod(pod: &Pod, inbounds: &Inbounds, mut labels: Labels, view: &
             .reachable_backends
     };
     let listed = pod.annotations().get(reachable::ANNOTATION);
+    let second = addresses(pod).nth(1).and_then(|second| second.parse().ok());
+    labels.extend(second.map(|second| (SECOND_ADDRESS.to_owned(), address_value(second))));
     let mut redirection = TransparentProxying {
         redirect_port_outbound: OUTBOUND,
-        // Envoy gets no IPv6 listeners beside an IPv4 address. Otherwise calls to the Pod's second address would pass its inbounds by.
-        ip_family_mode: if address.contains(':') { "DualStack" } else { "IPv4" }.to_owned(),
+        ip_family_mode: if address.contains(':') || second.is_some() { "DualStack" } else { "IPv4" }.to_owned(),
         reachable_backends: listed.and_then(|text| reachable::parse(text).ok().or_else(last_valid)),
         ..TransparentProxying::default()
     };
@@ -95,6 +137,10 @@ pub(super) fn of_pod(pod: &Pod, inbounds: &Inbounds, mut labels: Labels, view: &
             state: state(is_ready(pod)),
             ..Inbound::default()
         }));
+        let excluded = redirect_values(pod, "--exclude-inbound-ports=");
+        let bypassed = inbounds.values().filter(|inbound| is_excluded(&excluded, inbound.port));
+        labels.extend(bypassed.map(|inbound| (format!("{EXCLUDED_PORT}{}", inbound.port), "true".to_owned())));
+        add_unlisted(pod, &excluded, view, &mut networking.inbound);
     }
     if !is_ready(pod) && networking.inbound.iter().any(Inbound::is_ready) {
         labels.insert(NOT_READY.to_owned(), "true".to_owned());

@@ -4,7 +4,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 use ursa_model::{
     kind::mesh_service::{MeshService, TargetPort, WithoutSidecar, is_behind},
-    service_labels::{NOT_READY, POD_PHASE, withholds},
+    service_labels::{NOT_READY, POD_PHASE, excludes_port, second_address, withholds},
 };
 use ursa_state::{Expect, State};
 
@@ -205,7 +205,7 @@ fn a_service_without_a_selector_calls_the_pods_that_its_slices_list() {
     let (stored, spec) = (zone.get(Kind::MeshService, "web").unwrap(), zone.spec("web"));
     let [first, second] = ["web-1", "web-2"].map(|name| zone.get(Kind::Dataplane, name).unwrap());
     assert!(is_behind(stored, &spec.selector, first) && !withholds(stored, first) && !is_behind(stored, &spec.selector, second));
-    assert_eq!(first.spec["networking"]["inbound"], json!([{"port": 9000, "protocol": "http"}]));
+    assert_eq!(first.spec["networking"]["inbound"][0], json!({"port": 9000, "protocol": "http"}));
     assert_eq!(
         (spec.ports[0].target(), zone.plain()),
         (TargetPort::Number(9000), (vec!["192.0.2.1:5432".into()], 0))
@@ -321,8 +321,6 @@ fn a_service_is_told_of_each_field_that_works_differently() {
             "does not resolve",
             false,
         ),
-        (json!({"clusterIP": "fd00::9", "selector": {"app": "none"}}), "IPv6", false),
-        (dual.clone(), "IPv6", false),
     ] {
         let mut zone = Zone::new(vec![shaped("web", fields.clone())]);
         assert!(zone.with(&[&pod("web-1", true)]).contains(words), "{fields}");
@@ -333,6 +331,27 @@ fn a_service_is_told_of_each_field_that_works_differently() {
     zone.with(&[&pod("web-1", true)]);
     assert_eq!(
         zone.get(Kind::MeshService, "web").unwrap().status.as_ref().unwrap()["vips"],
-        json!([{"ip": "10.96.0.9"}])
+        json!([{"ip": "10.96.0.9"}, {"ip": "fd00::9"}])
     );
+}
+
+#[test]
+fn a_pod_takes_calls_at_both_addresses_and_at_the_ports_that_it_declares() {
+    let mut zone = Zone::new(vec![service()]);
+    zone.write(Kind::MeshMetric, json!({"default": {"backends": [{"type": "Prometheus", "prometheus": {}}]}}));
+    let mut dataplane = |flags: Value| {
+        let mut both = json!(pod("web-1", true));
+        both["status"]["podIPs"] = json!([{"ip": "10.0.0.7"}, {"ip": "fd00::"}]);
+        both["metadata"]["annotations"]["prometheus.io/port"] = "9200".into();
+        let ports = json!([{"name": "http", "containerPort": 9100}, {"containerPort": 5670}, {"containerPort": 53, "protocol": "UDP"}]);
+        both["spec"]["initContainers"] = json!([{"name": inject::INIT, "args": flags}, {"name": "exporter", "restartPolicy": "Always", "ports": ports}]);
+        zone.with(&[&serde_json::from_value(both).unwrap()]);
+        let stored = zone.get(Kind::Dataplane, "web-1").unwrap();
+        let networking = stored.spec::<Dataplane>().unwrap().networking;
+        let ignored = Vec::from_iter(networking.inbound.iter().filter(|one| one.is_ignored()).map(|one| one.section()));
+        json!([second_address(stored), networking.transparent_proxying.unwrap().ip_family_mode, ignored, excludes_port(stored, 8080)])
+    };
+    assert_eq!(dataplane(json!([])), json!(["fd00::", "DualStack", ["9100", "9200"], false]));
+    let flags = json!(["--ip-family-mode=ipv4", "--exclude-inbound-ports=8080, 9000-9100"]);
+    assert_eq!(dataplane(flags), json!([null, "IPv4", ["9200"], true]));
 }

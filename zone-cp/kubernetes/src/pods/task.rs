@@ -131,8 +131,8 @@ impl Task {
     /// Marks the namespaces that the store's changes after revision `since` affect.
     fn follow_store(&mut self, view: &View, since: u64) {
         let changes = || view.changes_since(since).into_iter().flatten().flat_map(|changes| &changes.changes);
-        // Pods may have been waiting for their Mesh. The other two kinds decide whether Pods without a sidecar get calls.
-        if changes().any(|change| matches!(change.key.kind(), Kind::Mesh | Kind::MeshTLS | Kind::MeshIdentity)) {
+        // Pods may have been waiting for their Mesh. The other kinds decide which Pods without a sidecar and which ports get calls.
+        if changes().any(|change| matches!(change.key.kind(), Kind::Mesh | Kind::MeshTLS | Kind::MeshIdentity | Kind::MeshMetric)) {
             self.stale.extend(self.in_mesh.iter().cloned());
         }
         // Somebody may have changed a generated resource.

@@ -1,12 +1,9 @@
 //! Names the ways in which calls to a Service can differ from calls without the mesh. The Service gets them as the event `ServiceDiffers`.
 //! `docs/reference/kubernetes-services.md` lists them for users.
 
-use std::{borrow::Cow, net::Ipv6Addr};
+use k8s_openapi::api::core::v1::Service;
 
-use k8s_openapi::api::core::v1::{Pod, Service};
-
-use super::{IGNORE, cluster_ips, is_headless, is_node_local, plain::MAX_CALLED};
-use crate::pod_state::address;
+use super::{IGNORE, is_headless, is_node_local, plain::MAX_CALLED};
 
 /// One difference, with what to do about it. No text has a count of Pods, so that a rollout gives one event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,12 +41,7 @@ pub(crate) enum Difference {
     )]
     NodeLocal,
     #[error(
-        "the mesh does not carry calls to its IPv6 address, and a sidecar with an IPv4 address refuses them: most clients fall back to \
-         IPv4, so make sure that its ipFamilies have IPv4"
-    )]
-    Ipv6,
-    #[error(
-        "it lists no ports, so calls to its Pods bring no identity, and strict mutual TLS refuses them: list the ports that clients call"
+        "it lists no ports, so strict mutual TLS refuses calls to the ports that its Pods do not declare: list the ports that clients call"
     )]
     NoPorts,
     #[error(
@@ -69,10 +61,6 @@ pub(crate) enum Difference {
     MeshName(String),
 }
 
-fn is_ipv6(ip: &str) -> bool {
-    ip.parse::<Ipv6Addr>().is_ok()
-}
-
 impl Difference {
     /// Returns the differences that follow from the fields of a Service in the mesh. `is_strict` says whether one of its Pods refuses plain
     /// text.
@@ -85,15 +73,14 @@ impl Difference {
             (is_exposed && is_strict(), Self::FromOutside),
             (lacks_ports && is_strict(), Self::NoPorts),
             (is_node_local(service), Self::NodeLocal),
-            (cluster_ips(service).any(is_ipv6), Self::Ipv6),
         ];
         all.into_iter()
             .filter_map(|(applies, difference)| applies.then_some(difference))
             .collect()
     }
 
-    /// Returns the difference of a Service that has no MeshService. `members` are the Pods of the mesh in its namespace.
-    pub(crate) fn outside_of_mesh(service: &Service, members: &[Cow<'_, Pod>]) -> Option<Self> {
+    /// Returns the difference of a Service that has no MeshService.
+    pub(crate) fn outside_of_mesh(service: &Service) -> Option<Self> {
         let name = service
             .spec
             .as_ref()?
@@ -101,10 +88,6 @@ impl Difference {
             .as_deref()
             .unwrap_or_default()
             .trim_end_matches('.');
-        if name.ends_with(".mesh.local") {
-            return Some(Self::MeshName(name.to_owned()));
-        }
-        let is_refused = || members.iter().filter_map(|pod| address(pod)).any(|ip| !is_ipv6(ip));
-        (cluster_ips(service).any(is_ipv6) && is_refused()).then_some(Self::Ipv6)
+        name.ends_with(".mesh.local").then(|| Self::MeshName(name.to_owned()))
     }
 }

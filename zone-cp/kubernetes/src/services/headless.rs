@@ -1,4 +1,4 @@
-//! Builds the MeshService for one Pod of a headless Service, with the Pod's IP as its address. This module does no I/O.
+//! Builds the MeshService for one Pod of a headless Service, with the Pod's addresses. This module does no I/O.
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
@@ -10,7 +10,7 @@ use ursa_model::{
 use ursa_zone_world::directory::HEADLESS;
 
 use super::{ServiceParts, copied_labels, declared, mesh_port, ports, selects, target};
-use crate::{export, inject::mesh_of, pod_state::address};
+use crate::{export, inject::mesh_of, pod_state::addresses};
 
 /// Labels of a MeshService that name its Pod. The mesh's host names are built from them.
 pub(super) const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
@@ -62,7 +62,7 @@ pub(super) fn of_pod<'a>(service: &'a Service, pod: &'a Pod, all: &[&Service]) -
         labels,
         name: format!("{short}{hash}"),
         mesh: mesh_of(pod),
-        address: Some(address(pod)?),
+        addresses: addresses(pod).collect(),
         ports: offered,
         selector: Selector {
             dataplane_ref: Some(DataplaneRef {

@@ -18,7 +18,7 @@ use ursa_model::{hash::hashed, service_labels::ENDPOINT_OF};
 use super::{differences::Difference, has_selector, is_tcp, ports, stays_outside};
 use crate::{
     inject::is_gateway,
-    pod_state::{address, is_in_mesh},
+    pod_state::{addresses, is_in_mesh},
 };
 
 /// The label of an EndpointSlice that names its Service.
@@ -35,8 +35,8 @@ pub(crate) struct Listed {
     pub(crate) differences: Vec<Difference>,
 }
 
-fn ip(pod: &Pod) -> Option<IpAddr> {
-    address(pod)?.parse().ok()
+fn ips(pod: &Pod) -> impl Iterator<Item = IpAddr> {
+    addresses(pod).filter_map(|ip| ip.parse().ok())
 }
 
 /// Returns the port that a slice gives a port of its Service. Their names connect the two, and may both be empty.
@@ -72,7 +72,7 @@ impl Listed {
             return listed;
         }
         // One namespace must not open ports of another namespace's Pods.
-        let is_listed = |pod: &&Pod| ip(pod).is_some_and(|ip| listed.endpoints.contains_key(&ip));
+        let is_listed = |pod: &&Pod| ips(pod).any(|ip| listed.endpoints.contains_key(&ip));
         let mut foreign = pods
             .filter(|pod| pod.metadata.namespace != service.metadata.namespace)
             .filter(is_listed);
@@ -90,7 +90,7 @@ impl Listed {
         let label = format!("{ENDPOINT_OF}{}", hashed(&service.name_any(), "", &[]));
         let mut targets: Option<PortMap> = None;
         for pod in pods.iter_mut().filter(|pod| !is_gateway(pod)) {
-            let Some(own) = ip(pod).and_then(|ip| self.endpoints.remove(&ip)) else {
+            let Some(own) = ips(pod).filter_map(|ip| self.endpoints.remove(&ip)).reduce(|first, _| first) else {
                 continue;
             };
             if *targets.get_or_insert_with(|| own.clone()) == own {

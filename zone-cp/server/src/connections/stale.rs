@@ -12,7 +12,7 @@ pub(crate) enum Stale {
         world: u64,
     },
     /// The whole configuration must be rebuilt, but only because the proxy or its workload called a
-    /// new service. Alarms must not treat this as a configuration change.
+    /// new service, or because Pods came or went. Alarms must not treat this as a configuration change.
     Destinations,
     All,
 }
@@ -23,7 +23,7 @@ impl Stale {
     pub(super) fn by(topic: &Topic, world: u64) -> Self {
         match topic {
             _ if topic.is_of_endpoints() => Self::Endpoints { world },
-            Topic::Called(_) => Self::Destinations,
+            Topic::Called(_) | Topic::Pod(_) | Topic::AnyPod | Topic::PodRanges => Self::Destinations,
             _ => Self::All,
         }
     }

@@ -288,7 +288,7 @@ fn identities(world: &World, mesh: &MeshWorld, dataplanes: &[&Arc<Parsed<Datapla
 }
 
 fn state<'a>(mut dataplanes: impl Iterator<Item = &'a Arc<Parsed<Dataplane>>>) -> ServiceState {
-    let is_ready = |d: &Arc<Parsed<Dataplane>>| takes_calls(d) && d.spec.networking.inbound.iter().all(|i| i.is_ready());
+    let is_ready = |d: &Arc<Parsed<Dataplane>>| takes_calls(d) && d.spec.networking.inbound.iter().all(|i| i.is_ready() || i.is_ignored());
     match dataplanes.any(is_ready) {
         true => ServiceState::Available,
         false => ServiceState::Unavailable,
@@ -309,7 +309,7 @@ fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<D
                 .networking
                 .inbound
                 .iter()
-                .all(|i| i.is_ready() && PortFault::of(&d.resource, i.port).is_none())
+                .all(|i| i.is_ignored() || i.is_ready() && PortFault::of(&d.resource, i.port).is_none())
         })
         .count();
     status.dataplane_proxies = ProxyCounts {

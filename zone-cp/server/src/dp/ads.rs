@@ -141,7 +141,7 @@ impl AdsServer {
         // Only an unmodified kuma-dp, which sends no instance ID, reads hostnames and metrics settings from its Envoy. Ursa's sidecars
         // request them from the control plane.
         let told_at = meta.files.filter(|_| meta.instance.is_none());
-        let on_demand = meta.is_on_demand.then(OnDemand::default);
+        let on_demand = OnDemand::new(meta.is_on_demand, meta.calls_pods);
         self.metrics.connected(1);
         self.record_event(
             &proxy,

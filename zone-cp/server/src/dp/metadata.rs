@@ -28,6 +28,8 @@ pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
 /// Node metadata key that marks an Envoy in on-demand mode. The mode is fixed when Envoy starts,
 /// because switching a running Envoy would remove listeners.
 pub(super) const ON_DEMAND: &str = "ursa.onDemand";
+/// Node metadata key of an Envoy that loads the addresses of Pods on demand.
+pub(super) const CALLS_PODS: &str = "ursa.callsPods";
 /// Node metadata key of an Envoy whose sidecar reads the [`ursa_traffic::call_log`], and whose bootstrap lets it turn that log on.
 pub(super) const CALL_LOG: &str = "ursa.callLog";
 /// Node metadata key of an Envoy that counts callers without a sidecar. It is set at the bootstrap, because an upgrade of the zone must
@@ -80,6 +82,8 @@ pub struct NodeMetadata {
     pub has_ipv6: bool,
     /// Whether the proxy's bootstrap has [`ON_DEMAND`].
     pub is_on_demand: bool,
+    /// Whether the proxy's bootstrap has [`CALLS_PODS`].
+    pub calls_pods: bool,
     /// The versions of the sidecar and of Envoy.
     pub version: Option<DpVersion>,
     /// The whole metadata as JSON, for the proxy's insight. It is cut at [`MAX_KEPT`] bytes.
@@ -162,6 +166,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         delays_tcp_routes: text(fields, DELAYS_TCP_ROUTES).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         lacks_route_filters: !version.as_ref().is_some_and(is_envoy_1_40),
         is_on_demand: text(fields, ON_DEMAND).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
+        calls_pods: text(fields, CALLS_PODS).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         has_socket_options: text(fields, SOCKET_OPTIONS).is_some(),
         has_edge_socket_options: text(fields, SOCKET_OPTIONS).is_some_and(|version| version != "1"),
         version,

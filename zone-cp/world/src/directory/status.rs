@@ -20,7 +20,9 @@ impl Directory {
         if resource.kind() == Kind::MeshExternalService {
             fields.insert("vip".into(), json!({"ip": address}));
         } else {
-            fields.insert("vips".into(), json!([{"ip": address}]));
+            let mut all = Vec::from_iter(self.addresses_of(&Kri::of(resource)?));
+            all.sort_by_key(|address| self.virtual_ips.contains(*address));
+            fields.insert("vips".into(), all.iter().map(|address| json!({"ip": address})).collect());
         }
         if resource.kind() == Kind::MeshMultiZoneService {
             let members = destinations.get(&Kri::of(resource)?).map(Destination::members).unwrap_or_default();

@@ -49,7 +49,7 @@ fn colliding() -> (String, String) {
     let mut homes = BTreeMap::new();
     for n in 0.. {
         let name = format!("service-{n}");
-        if let Some(other) = homes.insert(home(&kri(&service(&name, 0))), name.clone()) {
+        if let Some(other) = homes.insert(Directory::default().free_virtual_ip(&kri(&service(&name, 0))), name.clone()) {
             return (other, name);
         }
     }

@@ -27,7 +27,9 @@ use crate::{
     addresses::{Distances, Names, UnreachableIngresses},
     authority::{Authority, AuthorityInputs, ResolvedAuthority},
     changes::{Changes, Topic},
-    directory::{Directory, Generators, Range},
+    directory::{Directory, Generators},
+    pods::Pods,
+    ranges::Range,
     drains::Drains,
     external_sources::{ExternalData, IdTokens, KeySets},
     trusted::Trusted,
@@ -85,6 +87,7 @@ pub struct MeshWorld {
     pub directory: Directory,
     /// The ranges that hold the cluster IPs and Pod addresses of the destinations.
     pub cluster_ranges: Arc<[Range]>,
+    pub pods: Pods,
     /// Whether sidecars get their destinations on demand.
     pub is_on_demand: bool,
     /// Whether sidecars may call only explicitly listed destinations ([`ursa_model::kind::mesh::is_closed`]).
@@ -213,6 +216,7 @@ impl MeshWorld {
                 changes.topics.insert(Topic::Egresses);
             }
             self.follow_tunnel_ingress(before.as_ref(), after.as_ref(), &mut changes);
+            self.pods.change(before.as_ref(), after.as_ref(), &mut changes);
             self.index(&before, &after, &mut changes);
         }
         let custom_changes = self.directory.custom_changes;

@@ -18,6 +18,8 @@ use crate::readiness::Phase;
 
 /// Key of the Envoy runtime value that says whether the zone is unreachable. Envoy's configuration reads it.
 const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
+/// Key of the Envoy runtime value with the percentage of first connections to the Pods' ranges that do not wait for the zone.
+const SKIP_POD_LOOKUPS: &str = "ursa.skip_pod_lookups";
 /// Time limit of a lookup. glibc and musl wait 5 s for an answer.
 const LOOKUP: Duration = Duration::from_secs(3);
 /// Time limit of a lookup once the zone has been unreachable for [`LOOKUP`]. A resolver with a search list asks for names of the mesh before
@@ -122,17 +124,26 @@ impl NamesFeed {
     pub(crate) async fn watch_zone(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) {
         let mut changes = self.is_away.subscribe();
         while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
-            let (is_away, phase) = (*changes.borrow_and_update(), phases.borrow().clone());
-            if let Phase::Running(admin) = phase
-                && let Err(error) = admin.set_runtime(ZONE_UNREACHABLE, is_away).await
-            {
-                debug!(error = %Chain(&error), "Envoy takes no runtime value; it needs none unless it gets its destinations on demand");
-            }
+            let is_away = *changes.borrow_and_update();
+            set_runtime(&phases, ZONE_UNREACHABLE, if is_away { "true" } else { "false" }).await;
+            // The Pods' ranges also hold servers outside of the mesh. Calls to them wait for a restart of the zone, but not for an outage.
+            let mut next = changes.clone();
+            let is_outage = is_away && within(LOOKUP, cancel.run_until_cancelled(next.changed())).await.is_err();
+            set_runtime(&phases, SKIP_POD_LOOKUPS, if is_outage { "100" } else { "0" }).await;
             let missed = self.lookups.missed.lock().first().filter(|_| !is_away).cloned();
             if let Some(hostname) = missed {
                 cancel.run_until_cancelled(self.look_up(&hostname)).await;
             }
         }
+    }
+}
+
+async fn set_runtime(phases: &watch::Receiver<Phase>, key: &str, value: &str) {
+    let phase = phases.borrow().clone();
+    if let Phase::Running(admin) = phase
+        && let Err(error) = admin.set_runtime(key, value).await
+    {
+        debug!(error = %Chain(&error), "Envoy takes no runtime value; it needs none unless it gets its destinations on demand");
     }
 }
 

@@ -182,7 +182,7 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
 
 /// Marks the node with the keys of the features that are on. These features need a runtime layer that the sidecar can change through
 /// Envoy's admin interface.
-fn add_switches(config: &mut Value, features: [(&str, bool); 2]) {
+fn add_switches(config: &mut Value, features: [(&str, bool); 3]) {
     for (key, _) in features.iter().filter(|(_, is_on)| *is_on) {
         config["node"]["metadata"][key] = "1".into();
     }
@@ -303,9 +303,12 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
         config["node"]["metadata"][metadata::COUNTS_OUTSIDE] = "1".into();
     }
     let has_call_log = request.features.iter().any(|feature| feature == ursa_traffic::call_log::FEATURE);
+    let calls_pods = bootstrap.registrar.in_pods
+        && registered.spec.networking.transparent_proxying.is_some()
+        && request.features.iter().any(|feature| feature == on_demand::PODS_FEATURE);
     add_switches(
         &mut config,
-        [(metadata::ON_DEMAND, is_on_demand), (metadata::CALL_LOG, has_call_log)],
+        [(metadata::ON_DEMAND, is_on_demand), (metadata::CALL_LOG, has_call_log), (metadata::CALLS_PODS, calls_pods)],
     );
     match hds {
         Some(stream) => {

@@ -12,7 +12,8 @@ use ursa_state::View;
 use super::{MeshWorld, Permitted, Touched, is_touched, same_list};
 use crate::{
     changes::{Changes, Topic},
-    directory::{is_virtual, of_cluster},
+    directory::of_cluster,
+    pods,
     services::{is_local, scales_from_zero, takes_tls},
 };
 
@@ -52,7 +53,7 @@ impl MeshWorld {
         after: Option<&Arc<Resource>>,
         changes: &mut Changes,
     ) -> BTreeSet<String> {
-        let addresses = |mesh: &Self| [before, after].map(|resource| mesh.directory.address(&Kri::of(resource?)?));
+        let addresses = |mesh: &Self| [before, after].map(|resource| Some(Vec::from_iter(mesh.directory.addresses_of(&Kri::of(resource?)?))));
         let earlier = addresses(self);
         let others = self.directory.change(before.map(Arc::as_ref), after.map(Arc::as_ref));
         // Two services may share a KRI and so an address. Release the address only when no service has the KRI.
@@ -64,7 +65,7 @@ impl MeshWorld {
         }
         let now = addresses(self);
         if now != earlier {
-            changes.topics.extend(earlier.into_iter().chain(now).flatten().map(Topic::Address));
+            changes.topics.extend(earlier.into_iter().chain(now).flatten().flatten().map(Topic::Address));
         }
         others
     }
@@ -75,7 +76,7 @@ impl MeshWorld {
         if self.directory.custom_changes != custom_changes {
             changes.topics.insert(Topic::CustomNames);
         }
-        let is_of_cluster = |topic: &Topic| matches!(topic, Topic::Address(address) if !is_virtual(*address));
+        let is_of_cluster = |topic: &Topic| matches!(topic, Topic::Address(address) if !self.directory.virtual_ips.contains(*address));
         if changes.topics.iter().any(is_of_cluster) {
             let ranges = self.directory.cluster_ranges();
             if *ranges != *self.cluster_ranges {
@@ -124,12 +125,17 @@ impl MeshWorld {
 
     pub(super) fn follow_destinations(&mut self, view: &View, touched: Option<&Touched>, changes: &mut Changes) {
         for (before, after) in self.update(view, Kind::MeshService, touched, |mesh| &mut mesh.services) {
-            self.selection.change_service(before.as_ref(), after.as_ref(), &self.dataplanes);
             let named = before.as_ref().or(after.as_ref());
+            let behind = |mesh: &Self| mesh.selection.behind(named?.resource.name()).cloned();
+            let earlier = behind(self);
+            self.selection.change_service(before.as_ref(), after.as_ref(), &self.dataplanes);
             changes.services.extend(named.map(|service| service.resource.name().into()));
             match (&before, &after) {
                 (Some(before), Some(after)) if differs_at_most_in_state(before, after) => self.follow_state(before, after, changes),
                 _ => {
+                    for proxies in earlier.into_iter().chain(behind(self)) {
+                        changes.topics.extend(proxies.iter().flat_map(|proxy| pods::called_at(proxy)).map(Topic::Pod));
+                    }
                     let mut names = self.destinations.change(before.as_ref(), after.as_ref());
                     names.extend(self.update_directory(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource), changes));
                     self.destinations_changed(names, changes);

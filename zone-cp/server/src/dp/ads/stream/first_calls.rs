@@ -1,14 +1,13 @@
 //! Connects a stream's [`OnDemand`](super::OnDemand) state with the rest of the zone. It stores which services the workload has called, and
 //! records events.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use ursa_model::Timestamp;
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_state::events::Reason;
 use ursa_zone_world::{
     called::{Called, WorkloadId, day},
-    directory::{Directory, is_virtual},
     world::{MeshWorld, World},
 };
 
@@ -21,9 +20,9 @@ impl StreamTask<'_> {
         let Some(on_demand) = &mut self.on_demand else { return false };
         let world = self.server.worlds.borrow().clone();
         let Some(mesh) = world.mesh(&self.proxy.mesh) else {
-            return on_demand.hear(request, &Directory::default()).needs_build;
+            return on_demand.hear(request, &MeshWorld::default()).needs_build;
         };
-        let news = on_demand.hear(request, &mesh.directory);
+        let news = on_demand.hear(request, mesh);
         let scans = on_demand.demand().scans;
         if news.begins_scan {
             let message = format!(
@@ -41,7 +40,7 @@ impl StreamTask<'_> {
         news.needs_build
     }
 
-    fn remember(&self, world: &World, mesh: &MeshWorld, addresses: &[Ipv4Addr]) {
+    fn remember(&self, world: &World, mesh: &MeshWorld, addresses: &[IpAddr]) {
         let Some(dataplane) = mesh.dataplanes.get(&self.proxy.name) else {
             return;
         };
@@ -53,7 +52,7 @@ impl StreamTask<'_> {
         for address in addresses {
             match mesh.directory.at(*address) {
                 Some(service) => drop(calls.services.insert(service.clone(), today)),
-                None if is_virtual(*address) => {}
+                None if world.virtual_ips.contains(*address) => {}
                 None => drop(calls.addresses.insert(*address, today)),
             }
         }
@@ -73,10 +72,10 @@ impl StreamTask<'_> {
         }
     }
 
-    fn tell_missed(&self, addresses: &[Ipv4Addr], cause: &str) {
+    fn tell_missed(&self, addresses: &[IpAddr], cause: &str) {
         let world = self.server.worlds.borrow().clone();
         let directory = world.mesh(&self.proxy.mesh).map(|mesh| &mesh.directory);
-        let name = |address: &Ipv4Addr| match directory.and_then(|directory| directory.at(*address)) {
+        let name = |address: &IpAddr| match directory.and_then(|directory| directory.at(*address)) {
             Some(service) => format!("{} ({address})", service.name),
             None => address.to_string(),
         };
