@@ -306,8 +306,12 @@ fn redirect(workloads: &[Workload], flags: &[&str]) -> Result<()> {
         Some(mut settings) => {
             // Keep an operator's `--capture-all`, because a MeshPassthrough blocks nothing without it.
             let installed = std::fs::read_to_string(format!("{CONFIGURATION}/redirect.yaml")).unwrap_or_default();
-            if ursa_runtime::document::from_yaml(&installed).is_ok_and(|installed| installed["capture_all"] == true) {
+            let installed = ursa_runtime::document::from_yaml(&installed).unwrap_or_default();
+            if installed["capture_all"] == true {
                 settings["capture_all"] = true.into();
+            }
+            if let Some(ranges) = installed.get("virtual_ips") {
+                settings["virtual_ips"] = ranges.clone();
             }
             let install = [&["transparent-proxy", "install", "--config", "-"], flags].concat();
             system::run_with(&program, &install, &settings.to_string()).map(drop)

@@ -31,7 +31,7 @@ const SIDECAR_SOCKET: &str = "ursa-redirect";
 const MAX_REQUEST: u64 = 1024 * 1024;
 /// Flags of `transparent-proxy install` that a Pod may request. The other flags are forbidden because they read or write files, and would
 /// do so with the agent's privileges.
-const ALLOWED_FLAGS: [&str; 17] = [
+const ALLOWED_FLAGS: [&str; 18] = [
     "--capture-all",
     "--exclude-inbound-ips",
     "--exclude-inbound-ports",
@@ -49,6 +49,7 @@ const ALLOWED_FLAGS: [&str; 17] = [
     "--redirect-inbound-port",
     "--redirect-outbound-port",
     "--redirect-ssh",
+    "--virtual-ips",
 ];
 
 /// A request to redirect a Pod. The plugin on a node may be of another version than the agent, so fields may only be added.

@@ -90,7 +90,7 @@ async fn answer_agent(request: &Request) -> io::Result<()> {
 
 async fn is_redirected() -> bool {
     // Do not probe before the loopback route for the probe's address exists. Without that route, the probe would leave the Pod.
-    if !Machine::default().routed().iter().any(|range| range.starts_with("243.")) {
+    if !Machine::default().routes_probe() {
         return false;
     }
     match within(PROBE_EVERY, TcpStream::connect(PROBE)).await {

@@ -107,6 +107,10 @@ pub struct InstallArgs {
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = CAPTURED)]
     capture_all: Option<bool>,
 
+    /// The ranges of the zone's setting virtual_ips [default: 241.0.0.0/8,242.0.0.0/8,243.0.0.0/8]
+    #[arg(long, value_name = "NETWORKS", value_delimiter = ',', help_heading = CAPTURED)]
+    virtual_ips: Vec<Network>,
+
     /// The ports of the SSH server too. Do not use this if you reach the machine by SSH: only mesh clients could then connect
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = CAPTURED)]
     redirect_ssh: Option<bool>,
@@ -390,6 +394,7 @@ impl InstallArgs {
             "inbound_ports": given(&self.inbound_ports),
             "capture_all": self.capture_all,
             "redirect_ssh": self.redirect_ssh,
+            "virtual_ips": given(&self.virtual_ips),
             "exclude_inbound_ports": given(&self.exclude_inbound_ports),
             "exclude_outbound_ports": given(&self.exclude_outbound_ports),
             "exclude_inbound_ips": given(&self.exclude_inbound_ips),

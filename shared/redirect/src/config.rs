@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::{Machine, Protocol};
-use crate::ruleset::{Dns, Queries, Settings};
+use crate::ruleset::{Dns, Queries, Settings, VIRTUAL_IPS};
 use crate::values::{Exclusion, Interface, Network, Ports, Span, User, exclusions, subtract, union};
 
 /// The default user of Kuma's sidecar: its id and its name.
@@ -63,6 +63,9 @@ pub struct Config {
     pub ip_family_mode: IpFamilyMode,
     /// Ports of the SSH server that cannot be detected automatically.
     pub ssh_ports: BTreeSet<u16>,
+    /// The ranges of the zone's setting `virtual_ips`. Default: 241.0.0.0/8, 242.0.0.0/8 and 243.0.0.0/8.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub virtual_ips: Vec<Network>,
     /// Source address of calls to virtual IPs. Default: the machine's own address.
     pub virtual_ip_source: Option<Ipv4Addr>,
     /// Additional sidecars on this machine.
@@ -116,6 +119,7 @@ impl Default for Config {
             redirect_dns_port: 15053,
             ip_family_mode: IpFamilyMode::DualStack,
             ssh_ports: BTreeSet::new(),
+            virtual_ips: Vec::new(),
             virtual_ip_source: None,
             other_sidecars: Vec::new(),
         }
@@ -151,6 +155,8 @@ pub enum Error {
     NoDefaultUser,
     #[error("give only one of --redirect-dns and --redirect-all-dns-traffic")]
     TwoKindsOfDns,
+    #[error("--virtual-ips has {range}: give the ranges of the zone's setting virtual_ips, which are IPv4 with a prefix length from 8 to 16")]
+    VirtualIps { range: Network },
 }
 
 impl Config {
@@ -161,6 +167,10 @@ impl Config {
     pub fn resolve(&self, machine: &Machine) -> Result<Settings, Error> {
         if self.redirect_dns && self.redirect_all_dns_traffic {
             return Err(Error::TwoKindsOfDns);
+        }
+        let is_valid = |range: &Network| range.is_ipv4() && (0xffff..=0x00ff_ffff).contains(&(range.span().last - range.span().first));
+        if let Some(&range) = self.virtual_ips.iter().find(|range| !is_valid(range)) {
+            return Err(Error::VirtualIps { range });
         }
         let ssh_ports = match self.redirect_ssh {
             true => BTreeSet::new(),
@@ -177,6 +187,10 @@ impl Config {
             outbound_ports_of_users: self.users(),
             inbound,
             capture_all: self.capture_all,
+            virtual_ips: match self.virtual_ips.is_empty() {
+                true => VIRTUAL_IPS.map(String::from).into(),
+                false => self.virtual_ips.iter().map(Network::to_string).collect(),
+            },
             ipv6: self.ip_family_mode == IpFamilyMode::DualStack,
             dns: self.dns(machine),
             ssh_ports,

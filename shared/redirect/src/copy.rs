@@ -38,8 +38,8 @@ const RULE_CHAIN: u16 = 2;
 const SET_NAME: u16 = 2;
 const SET_FLAGS: u16 = 3;
 const SET_ID: u16 = 10;
-/// The flag of a set that rules fill.
-const SET_EVAL: i32 = 0x20;
+/// The flag of a set whose elements expire.
+const SET_TIMEOUT: i32 = 0x10;
 const LIST_ELEMENTS: u16 = 3;
 const ELEM_KEY: u16 = 1;
 const ELEM_FLAGS: u16 = 3;
@@ -127,7 +127,7 @@ impl TableCopy {
 
     /// Returns the encoded elements of a set, in the order in which nft sends them: by key, and the end of an interval before the next start.
     fn elements(&self, set: &Attributes) -> io::Result<Vec<u8>> {
-        if set.number(SET_FLAGS) & SET_EVAL != 0 {
+        if set.number(SET_FLAGS) & SET_TIMEOUT != 0 {
             return Ok(Vec::new());
         }
         let parts = list(&self.socket, GETSETELEM, TABLE, set.only(&[SET_NAME]))?;

@@ -9,7 +9,7 @@ use crate::config::{self, Config};
 use crate::machine::{Machine, PASSTHROUGH6, Protocol};
 use crate::persist::Files;
 use crate::plan::{self, Step};
-use crate::ruleset::{self, CAPTURE_MARK, Settings, VIRTUAL_IPS};
+use crate::ruleset::{self, CAPTURE_MARK, PROBE_ROUTE, ROUTE_METRIC, Settings, VIRTUAL_IPS};
 use crate::table::Table;
 use crate::tools::{self, Call, Tools};
 use crate::values::User;
@@ -96,9 +96,11 @@ impl Host {
         }
         steps.extend(self.add_routes(&settings, source));
         steps.push(Step::Run {
-            call: self.tools.load(&ruleset::ruleset(&settings)),
+            call: self.tools.load(&ruleset::ruleset(&settings, self.tools.addresses_without_fib().as_deref())),
             undo: None,
         });
+        let earlier = self.machine.routed().into_iter().filter(|range| routes(&settings).all(|wanted| wanted != range));
+        steps.extend(earlier.map(|range| Step::Try(self.remove_route(&range))));
         match settings.capture_all {
             true => steps.push(Step::Try(self.add_route(CAPTURE_MARK, source))),
             false => steps.extend(self.remove_mark()),
@@ -172,7 +174,7 @@ impl Host {
                 undo: (!self.has_second_loopback()).then(|| self.second_loopback("del")),
             });
         }
-        for range in VIRTUAL_IPS {
+        for range in routes(settings) {
             steps.push(Step::Run {
                 call: self.add_route(range, source),
                 undo: (!routed.contains(range)).then(|| self.remove_route(range)),
@@ -190,6 +192,9 @@ impl Host {
     fn add_route(&self, range: &str, source: Option<Ipv4Addr>) -> Call {
         let source = source.map(|source| source.to_string());
         let mut arguments = vec!["route", "replace", range, "dev", "lo"];
+        if range != CAPTURE_MARK && !VIRTUAL_IPS.contains(&range) {
+            arguments.extend(["metric", ROUTE_METRIC]);
+        }
         arguments.extend(source.iter().flat_map(|source| ["src", source]));
         Call::new(&self.tools.ip, &arguments)
     }
@@ -222,7 +227,7 @@ impl Host {
         let without_undo = |call| Step::Run { call, undo: None };
         let mut steps = vec![without_undo(self.tools.load(&ruleset::delete()))];
         let routed = self.machine.routed();
-        steps.extend(routed.into_iter().map(|range| without_undo(self.remove_route(range))));
+        steps.extend(routed.iter().map(|range| without_undo(self.remove_route(range))));
         if self.has_second_loopback() {
             steps.push(without_undo(self.second_loopback("del")));
         }
@@ -255,7 +260,7 @@ impl Host {
         };
         let is_idle = table.is_some() && self.machine.connections(&sidecars) == 0;
         if is_there && !now {
-            let call = self.tools.load(&ruleset::off(&sidecars, true));
+            let call = self.tools.load(&ruleset::off(&sidecars, &self.machine.routed()));
             steps.push(Step::Run { call, undo: None });
         }
         if now || is_idle {
@@ -276,8 +281,8 @@ impl Host {
         if let Some(table) = self.table()?.filter(|_| !now) {
             let sidecars = table.sidecars();
             // Without the kernel's reject module, calls to virtual IPs hang instead of being refused.
-            let off = self.tools.apply(&ruleset::off(&sidecars, true));
-            off.or_else(|_| self.tools.apply(&ruleset::off(&sidecars, false)))?;
+            let off = self.tools.apply(&ruleset::off(&sidecars, &self.machine.routed()));
+            off.or_else(|_| self.tools.apply(&ruleset::off(&sidecars, &Default::default())))?;
             let open = self.machine.connections(&sidecars);
             if open > 0 {
                 self.run(&self.without_files())?;
@@ -316,6 +321,13 @@ impl Host {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns the ranges that need a route over the loopback interface.
+fn routes(settings: &Settings) -> impl Iterator<Item = &str> {
+    let ranges = settings.virtual_ips.iter().map(String::as_str);
+    let lacks_probe = ranges.clone().all(|range| range != VIRTUAL_IPS[2]);
+    ranges.chain(lacks_probe.then_some(PROBE_ROUTE))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
-use crate::ruleset::VIRTUAL_IPS;
+use crate::ruleset::{CAPTURE_MARK, PROBE_ROUTE, ROUTE_METRIC, VIRTUAL_IPS};
 use crate::tools::Call;
 
 mod sockets;
@@ -151,24 +151,30 @@ impl Machine {
     }
 
     /// The ranges of virtual IPs that have a route over the loopback interface.
-    pub fn routed(&self) -> BTreeSet<&'static str> {
-        let routes = self.loopback_routes();
-        VIRTUAL_IPS.into_iter().filter(|range| routes.contains(*range)).collect()
+    pub fn routed(&self) -> BTreeSet<String> {
+        let ours = |(range, is_marked): (String, bool)| (is_marked || VIRTUAL_IPS.contains(&range.as_str())).then_some(range);
+        self.loopback_routes().into_iter().filter_map(ours).collect()
+    }
+
+    /// Whether a connection to 243.255.255.254, by which a sidecar tests the rules, stays on this machine.
+    pub fn routes_probe(&self) -> bool {
+        self.routed().iter().any(|range| [VIRTUAL_IPS[2], PROBE_ROUTE].contains(&range.as_str()))
     }
 
     /// Whether all outbound connections are redirected. This needs no privileges.
     pub fn captures_all(&self) -> bool {
-        self.loopback_routes().contains(crate::ruleset::CAPTURE_MARK)
+        self.loopback_routes().iter().any(|(range, _)| range == CAPTURE_MARK)
     }
 
-    /// Returns the destinations of the IPv4 routes over the loopback interface, such as `241.0.0.0/8`.
-    fn loopback_routes(&self) -> BTreeSet<String> {
+    /// Returns the destinations of the IPv4 routes over the loopback interface, each with whether it has [`ROUTE_METRIC`].
+    fn loopback_routes(&self) -> Vec<(String, bool)> {
         let destination = |line: &str| {
             let words: Vec<_> = line.split_whitespace().collect();
             words.first().filter(|interface| **interface == "lo")?;
             let number = |at: usize| words.get(at).and_then(|word| u32::from_str_radix(word, 16).ok());
             // The kernel prints the network-order bytes as a native-endian number.
-            Some(format!("{}/{}", IpAddr::from(number(1)?.to_ne_bytes()), number(7)?.count_ones()))
+            let range = format!("{}/{}", IpAddr::from(number(1)?.to_ne_bytes()), number(7)?.count_ones());
+            Some((range, words.get(6) == Some(&ROUTE_METRIC)))
         };
         self.read("proc/net/route").lines().filter_map(destination).collect()
     }

@@ -10,12 +10,21 @@ use crate::values::{Addresses, Exclusion, Interface, Network, PROTOCOLS, Ports, 
 
 /// The name of Ursa's nftables table, in the family `inet`.
 pub const TABLE: &str = "ursa";
-/// Kuma's ranges of virtual IPs, for MeshService, MeshExternalService and MeshMultiZoneService, in this order.
+/// The default ranges of virtual IPs, which are Kuma's: for MeshService, MeshExternalService and MeshMultiZoneService, in this order.
 pub const VIRTUAL_IPS: [&str; 3] = ["241.0.0.0/8", "242.0.0.0/8", "243.0.0.0/8"];
-/// A route that exists while all outbound connections are redirected. It tells that to the sidecar, which may not read nftables. It lies
-/// within the first range of [`VIRTUAL_IPS`], so it changes the path of no packet.
+/// A route that exists while all outbound connections are redirected. It tells that to the sidecar, which may not read nftables. No host
+/// has this address, so it changes the path of no packet.
 pub(crate) const CAPTURE_MARK: &str = "241.0.0.0/32";
 
+/// The route for the address by which a sidecar tests the rules, if no default range holds it.
+pub(crate) const PROBE_ROUTE: &str = "243.255.255.254/32";
+/// The metric that marks a route as ours, if its range is not in [`VIRTUAL_IPS`].
+pub(crate) const ROUTE_METRIC: &str = "5678";
+/// The kernel modules that the rules need.
+pub const MODULES: &str = "nf_tables nft_chain_nat nft_redir nft_ct";
+
+const FIB: &str = include_str!("fib.nft");
+const ADDRESSES: &str = include_str!("addresses.nft");
 const RULES: &str = include_str!("ursa.nft");
 /// The nft script that adds the rules for the published ports of containers to the table.
 pub(crate) const PUBLISHED: &str = include_str!("published.nft");
@@ -49,6 +58,8 @@ pub struct Settings {
     pub inbound: Vec<(Ports, u16)>,
     /// Whether all outbound connections are redirected, and not only those to virtual IPs.
     pub capture_all: bool,
+    /// The ranges of virtual IPs, such as `241.0.0.0/8`.
+    pub virtual_ips: Vec<String>,
     /// Whether IPv6 traffic is redirected.
     pub ipv6: bool,
     /// The redirection of DNS queries.
@@ -108,9 +119,10 @@ impl Queries {
     }
 }
 
-/// Returns the nft script that installs the whole table.
-pub fn ruleset(settings: &Settings) -> String {
-    let mut text = RULES.to_owned();
+/// Returns the nft script that installs the whole table. With the machine's `own` addresses, the rules need only [`MODULES`]. Without them,
+/// they also need `nft_fib_inet`.
+pub fn ruleset(settings: &Settings, own: Option<&[IpAddr]>) -> String {
+    let mut text = [RULES, if own.is_some() { ADDRESSES } else { FIB }].concat();
     text.push('\n');
     let mut add = |set: &str, elements: Vec<String>| fill(&mut text, set, elements);
     add("proxies", texts(&settings.proxies));
@@ -129,8 +141,11 @@ pub fn ruleset(settings: &Settings) -> String {
         add("to4", texts([Network::ALL4]));
         add("to6", texts([Network::ALL6]));
     } else {
-        add("to4", texts(VIRTUAL_IPS));
+        add("to4", texts(&settings.virtual_ips));
     }
+    add("virtual_ips", texts(&settings.virtual_ips));
+    add("own4", texts(own.into_iter().flatten().filter(|address| address.is_ipv4())));
+    add("own6", texts(own.into_iter().flatten().filter(|address| address.is_ipv6())));
     add("ssh", texts(&settings.ssh_ports));
     add("free_users", texts(&settings.free_users));
     add("free_user_ports", concatenations(&settings.free_user_ports));
@@ -201,13 +216,14 @@ fn fill_dns(text: &mut String, queries: &Queries) {
     fill(text, "dns6", queries.destinations(false));
 }
 
-/// Returns the nft script that stops redirecting new connections. Open connections to the ports in `sidecars` continue. If `refuse` is set,
-/// new connections to virtual IPs are rejected at once; that needs the kernel's reject module.
-pub fn off(sidecars: &BTreeSet<u16>, refuse: bool) -> String {
+/// Returns the nft script that stops redirecting new connections. Open connections to the ports in `sidecars` continue. New connections
+/// to the ranges in `refused` are rejected at once; that needs the kernel's reject module.
+pub fn off(sidecars: &BTreeSet<u16>, refused: &BTreeSet<String>) -> String {
     let mut text = OFF.to_owned();
     fill(&mut text, "sidecars", texts(sidecars));
-    if refuse {
+    if !refused.is_empty() {
         text += REFUSE;
+        fill(&mut text, "virtual_ips", texts(refused));
     }
     text
 }
@@ -246,6 +262,7 @@ mod tests {
             outbound_ports_of_users: BTreeMap::new(),
             inbound: vec![("8080".parse().unwrap(), 15006)],
             capture_all: false,
+            virtual_ips: texts(VIRTUAL_IPS),
             ipv6: true,
             dns: Dns {
                 port: 15053,
@@ -270,7 +287,7 @@ mod tests {
     #[test]
     fn a_machine_captures_only_the_mesh() {
         assert_eq!(
-            elements(&ruleset(&settings())),
+            elements(&ruleset(&settings(), None)),
             [
                 "proxies { 5678 }",
                 "outbound { tcp : 15001 }",
@@ -278,6 +295,7 @@ mod tests {
                 "ports { 8080 : 15006 }",
                 "families { ipv4, ipv6 }",
                 "to4 { 241.0.0.0/8, 242.0.0.0/8, 243.0.0.0/8 }",
+                "virtual_ips { 241.0.0.0/8, 242.0.0.0/8, 243.0.0.0/8 }",
             ]
         );
     }
@@ -286,10 +304,10 @@ mod tests {
     fn dns_waits_for_the_resolver() {
         let mut settings = settings();
         settings.dns.capture = Some(Queries::To(vec!["10.0.0.2".parse().unwrap(), "fd00::2".parse().unwrap()]));
-        let text = ruleset(&settings);
+        let text = ruleset(&settings, None);
         assert!(text.contains("notes { \"dns\" }") && !elements(&text).iter().any(|line| line.starts_with("dns")));
         settings.dns.at_once = true;
-        assert!(elements(&ruleset(&settings)).ends_with(&["dns4 { 10.0.0.2 }", "dns6 { fd00::2 }"]));
+        assert!(elements(&ruleset(&settings, None)).ends_with(&["dns4 { 10.0.0.2 }", "dns6 { fd00::2 }"]));
 
         let all = dns_on(&Queries::AllBut(vec!["10.0.0.0/8".parse().unwrap()]));
         assert!(all.starts_with("flush set inet ursa dns4\nflush set inet ursa dns6\n"));
@@ -310,7 +328,7 @@ mod tests {
         settings.free_user_ports = vec!["tcp:53,80-81:106-108".parse().unwrap(), "81-82:108-109".parse().unwrap()];
         settings.free_interfaces = vec!["wg0".parse().unwrap()];
         settings.free_destinations = vec!["10.0.0.0/8".parse().unwrap(), "fd00::/8".parse().unwrap()];
-        let text = ruleset(&settings);
+        let text = ruleset(&settings, None);
         for line in [
             "families { ipv4 }",
             "to4 { 0.0.0.0/0 }",

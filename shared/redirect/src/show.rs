@@ -7,9 +7,9 @@ use serde::Serialize;
 use crate::conflicts;
 use crate::firewall::{self, Closed};
 use crate::host::{Error, Host};
-use crate::ruleset::{VIRTUAL_IPS, note};
+use crate::ruleset::note;
 use crate::table::Table;
-use crate::values::{Network, Ports};
+use crate::values::{Addresses, Network, Ports, subtract};
 
 /// Whether connections are redirected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -130,7 +130,10 @@ impl Report {
     fn find_problems(&self, host: &Host, table: Option<&Table>) -> Vec<String> {
         let mut problems = Vec::new();
         let is_in_force = matches!(self.state, State::Installed | State::Altered);
-        let routed = host.machine.routed().len();
+        let spans = |ranges: &[String]| Vec::from_iter(ranges.iter().filter_map(|range| range.parse::<Addresses>().ok()).map(|range| range.span));
+        let routed = spans(&Vec::from_iter(host.machine.routed()));
+        let mut wanted = table.into_iter().flat_map(|table| spans(table.set("virtual_ips")));
+        let lacks_route = routed.is_empty() || wanted.any(|range| !subtract(range, routed.iter().copied()).is_empty());
         if self.state == State::Absent && self.persistent {
             problems.push(format!(
                 "it should be redirected, as {} says, but the table is missing, which `nft flush ruleset` does: run `systemctl restart ursa-redirect`",
@@ -140,7 +143,7 @@ impl Report {
         if self.state == State::Altered {
             problems.push("somebody changed the table `inet ursa`: `install` writes it anew".to_owned());
         }
-        if is_in_force && routed < VIRTUAL_IPS.len() {
+        if is_in_force && lacks_route {
             problems.push("virtual IPs have no route over lo, so calls to the mesh fail: `install` adds it".to_owned());
         }
         let has_passthrough6 = host.machine.has_passthrough6() || !host.machine.has_ipv6();

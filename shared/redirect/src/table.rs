@@ -7,7 +7,7 @@ use crate::ruleset::{Queries, note};
 
 /// The nftables sets that the table's checksum ignores: the two sets that the commands `dns on` and `dns off` change, `notes`, which
 /// stores the checksum itself, and the sets that rules fill.
-const CHANGING: [&str; 5] = ["dns4", "dns6", "notes", "unrouted", "published"];
+const CHANGING: [&str; 7] = ["dns4", "dns6", "notes", "unrouted", "published", "own4", "own6"];
 
 /// Ursa's nftables table, as read from the kernel.
 #[derive(Clone, Debug)]

@@ -7,12 +7,10 @@ use std::process::{Command, Output, Stdio};
 use serde_json::Value;
 
 use crate::copy::COPY;
-use crate::ruleset::TABLE;
+use crate::ruleset::{MODULES, TABLE};
 
 /// Folders to search if a program is not on PATH. The PATH of an ordinary user or of a bare `env` lacks them.
 const SYSTEM_FOLDERS: [&str; 2] = ["/usr/sbin", "/sbin"];
-/// The kernel modules that the rules need, besides nf_tables.
-const MODULES: &str = "nft_chain_nat nft_redir nft_fib_inet nft_ct";
 
 /// Why an external program failed.
 #[derive(Debug, thiserror::Error)]
@@ -171,6 +169,19 @@ impl Tools {
     /// nft is missing or too old, the kernel lacks a module, or this process lacks permission. Nothing was changed.
     pub fn apply(&self, ruleset: &str) -> Result<(), Error> {
         self.load(ruleset).run().map(drop).map_err(|error| self.explain(error))
+    }
+
+    /// Returns this machine's addresses if the kernel refuses rules with `fib`, and else `None`.
+    pub(crate) fn addresses_without_fib(&self) -> Option<Vec<std::net::IpAddr>> {
+        let check = Call {
+            input: "table inet ursa_check {\nchain check {\nfib daddr type local\n}\n}\n".to_owned(),
+            ..Call::new(&self.nft, &["--check", "-f", "-"])
+        };
+        matches!(check.run(), Err(Error::Failed { .. })).then(|| {
+            // The rules learn an address that is missing here.
+            let listed = Call::new(&self.ip, &["-o", "addr", "show"]).run().unwrap_or_default();
+            listed.lines().filter_map(|line| line.split_whitespace().nth(3)?.split('/').next()?.parse().ok()).collect()
+        })
     }
 
     /// Converts a failure of nft to a more specific error.

@@ -46,7 +46,7 @@ impl Fake {
         };
         let error = self.host.install(&config, Some(Path::new("/usr/bin/dataplane"))).unwrap_err();
         let calls = std::fs::read_to_string(self.dir.path().join("calls")).unwrap_or_default();
-        let calls = calls.lines().filter_map(|line| line.strip_prefix("ip "));
+        let calls = calls.lines().filter_map(|line| line.strip_prefix("ip ")).filter(|call| !call.ends_with("show"));
         let root = self.dir.path().join("root/etc");
         let files = ["ursa/redirect.yaml", "systemd/system/ursa-redirect.service"].map(|file| root.join(file).exists());
         assert_eq!(files, [false, false], "files are left");
@@ -56,10 +56,10 @@ impl Fake {
 
 #[test]
 fn a_failure_is_explained_and_taken_back() {
-    const RULE: &str = "/dev/stdin:70:3-9: Error: Could not process rule: No such file or directory\n\t\tfib daddr";
+    const RULE: &str = "/dev/stdin:70:3-9: Error: Could not process rule: No such file or directory\n\t\tredirect";
     const SYNTAX: &str = "/dev/stdin:9:1-2: Error: syntax error, unexpected string";
     for (said, wanted) in [
-        (RULE, "modprobe -a nft_chain_nat"),
+        (RULE, "modprobe -a nf_tables nft_chain_nat"),
         (SYNTAX, "nft v0.8.2 does not understand"),
         ("Error: Operation not permitted", "run it as root"),
         ("Error: something else", "something else"),

@@ -86,7 +86,7 @@ fn addresses_and_routes_are_read() {
         ("proc/net/route", &format!("{HEAD}{virtual_ips}")),
         ("proc/net/if_inet6", &format!("{global}{local}")),
     ]);
-    assert_eq!(only6.routed(), BTreeSet::from(["241.0.0.0/8"]));
+    assert_eq!(only6.routed(), BTreeSet::from(["241.0.0.0/8".to_owned()]));
     assert!(only6.has_ipv6() && !only6.has_passthrough6() && only6.lacks_ipv4());
 
     let (_dir, both) = machine(&[

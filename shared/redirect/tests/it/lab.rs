@@ -120,6 +120,14 @@ impl Lab {
         Some(lab)
     }
 
+    /// Like [`Self::new`], but `dataplane transparent-proxy` gets an `nft` that refuses `fib`, as a kernel without that module does.
+    pub fn without_fib() -> Option<Self> {
+        let lab = Self::new()?;
+        let stand_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fakes/nft-without-fib");
+        std::os::unix::fs::symlink(stand_in, lab.dir().join("nft")).unwrap();
+        Some(lab)
+    }
+
     fn namespace(&self, machine: &str) -> String {
         format!("{}-{machine}", self.name)
     }
@@ -133,7 +141,7 @@ impl Lab {
     fn agent(&self, machine: &str, user: u32, task: &[&str]) -> Command {
         // Start the program through an open file descriptor, because `user` may not be able to read its folder. `ip netns exec` has its own mount
         // namespace, so resolv.conf is replaced for this process only.
-        const START: &str = "mount --bind \"$0\" /etc/resolv.conf; exec 3<\"$1\"; user=$2; shift 2; \
+        const START: &str = "mount --bind \"$0\" /etc/resolv.conf; exec 3<\"$1\"; user=$2; shift 2; PATH=${0%/*}:$PATH; \
             exec setpriv --reuid \"$user\" --clear-groups /proc/self/fd/3 \"$@\"";
         let mut command = self.on(machine);
         command

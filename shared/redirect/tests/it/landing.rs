@@ -1,4 +1,8 @@
 //! Tests which server receives each kind of connection. Every rule of Ursa's nftables table has a test case.
+use std::collections::BTreeSet;
+
+use ursa_redirect::ruleset::MODULES;
+
 use crate::lab::{APP, Lab, SIDECAR};
 
 /// A case: the calling machine and user, the protocol, the called address, and the server that must answer.
@@ -17,9 +21,10 @@ fn check(lab: &Lab, cases: &[Case]) {
 
 #[test]
 fn a_machine_captures_the_mesh_and_its_inbounds() {
-    let Some(lab) = Lab::new() else {
-        return;
-    };
+    Lab::new().into_iter().chain(Lab::without_fib()).for_each(check_machine);
+}
+
+fn check_machine(lab: Lab) {
     lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8080 --exclude-inbound-ips 198.18.0.22,fd18::22");
     check(
         &lab,
@@ -61,9 +66,10 @@ fn a_machine_captures_the_mesh_and_its_inbounds() {
 
 #[test]
 fn a_pod_captures_everything_but_what_is_excluded() {
-    let Some(lab) = Lab::new() else {
-        return;
-    };
+    Lab::new().into_iter().chain(Lab::without_fib()).for_each(check_pod);
+}
+
+fn check_pod(lab: Lab) {
     let settings = lab.file(
         "settings.yaml",
         "kuma_dp_user: 5678\n\
@@ -184,4 +190,71 @@ print(socket.inet_ntop(family, address[start:start + (16 if level else 4)]), *st
         let answer = lab.vm(&format!("python3 {} {host} {port}", script.display()));
         assert_eq!(answer.trim(), format!("{host} {port}"));
     }
+}
+
+#[test]
+fn without_fib_a_later_address_is_no_way_around_the_sidecar() {
+    let Some(lab) = Lab::without_fib() else {
+        return;
+    };
+    lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8080");
+    assert!(lab.vm("nft list set inet ursa own4").contains("198.18.0.10"));
+    lab.vm("ip addr add 198.18.0.11/24 dev eth0; ip addr add 198.18.0.12/24 dev eth0; ip addr add fd18::11/64 dev eth0 nodad");
+    lab.vm("nft 'table ip docker { chain published { type nat hook prerouting priority -100; ip daddr 198.18.0.12 dnat to 198.18.1.2; }; }'");
+    check(
+        &lab,
+        &[
+            ("peer", 0, "tcp", "198.18.0.11:8081", "app:8081"),
+            ("peer", 0, "tcp", "198.18.0.11:8080", "sidecar:15006"),
+            ("peer", 0, "tcp", "[fd18::11]:8080", "sidecar:15006"),
+            ("peer", 0, "tcp", "198.18.0.12:80", "behind:80"),
+            ("peer", 0, "tcp", "198.18.0.12:8080", "sidecar:15006"),
+            ("behind", 0, "tcp", "198.18.0.20:8080", "peer:8080"),
+        ],
+    );
+    let (_, shown) = lab.redirect_as(0, "show");
+    assert!(!shown.contains("somebody changed"), "{shown}");
+}
+
+/// Source of the expressions that `nf_tables` itself has: Linux, `nft_basic_types` in `net/netfilter/nf_tables_core.c`.
+#[test]
+fn the_rules_need_only_the_modules_that_the_manual_lists() {
+    const BASIC: [&str; 9] = ["immediate", "cmp", "lookup", "bitwise", "byteorder", "payload", "dynset", "range", "meta"];
+    let Some(lab) = Lab::without_fib() else {
+        return;
+    };
+    lab.redirect("install --kuma-dp-user 5678 --capture-all --redirect-ssh --redirect-dns");
+    let listed = lab.vm("nft --debug=netlink list table inet ursa");
+    let expressions = listed.lines().filter_map(|line| line.trim().strip_prefix("[ ")?.split(' ').next());
+    let mut needed = BTreeSet::from_iter(expressions.filter(|name| !BASIC.contains(name)).map(|name| format!("nft_{name}")));
+    needed.extend(["nf_tables", "nft_chain_nat"].map(String::from));
+    assert_eq!(needed, BTreeSet::from_iter(MODULES.split(' ').map(String::from)));
+    let manual = include_str!("../../../../docs/reference/transparent-proxy.md");
+    assert!(manual.contains(&format!("| `{}` | ", MODULES.replace(' ', "`, `"))), "the manual must list {MODULES}");
+}
+
+#[test]
+fn other_ranges_of_virtual_ips_free_the_default_ones() {
+    let Some(lab) = Lab::new() else {
+        return;
+    };
+    assert!(lab.run("peer", "ip addr add 241.10.0.5/32 dev eth0").status.success());
+    lab.vm("ip route add default via 198.18.0.20");
+    let (routes, install) = (lab.vm("ip route"), "install --kuma-dp-user 5678 --inbound-ports 8080");
+    lab.redirect(install);
+    check(&lab, &[("vm", APP, "tcp", "241.10.0.5:80", "sidecar:15001")]);
+    let (is_installed, refusal) = lab.redirect_as(0, &format!("{install} --virtual-ips 0.0.0.0/0"));
+    assert!(!is_installed && refusal.contains("from 8 to 16"), "{refusal}");
+    lab.redirect(&format!("{install} --virtual-ips 250.1.0.0/16,250.2.0.0/16,250.3.0.0/16"));
+    check(
+        &lab,
+        &[
+            ("vm", APP, "tcp", "241.10.0.5:80", "peer:80"),
+            ("vm", APP, "tcp", "250.2.7.9:80", "sidecar:15001"),
+            ("vm", SIDECAR, "tcp", "243.255.255.254:53", "sidecar:15053"),
+        ],
+    );
+    assert!(!lab.redirect("show").contains("no route"));
+    lab.redirect("uninstall --now");
+    assert_eq!(lab.vm("ip route"), routes);
 }
