@@ -191,7 +191,7 @@ fn pods_are_judged_by_the_names_that_they_have_in_their_cluster() {
     assert_eq!(step("kw.shop", "kw-0", Step::Proxies).verdict, Verdict::Ok);
     assert_eq!(step("kw-0", "pay.shop", Step::Name).verdict, Verdict::Ok, "as the traffic names it");
     assert_eq!(step("kw-0", "http://pay.shop", Step::Name).verdict, Verdict::Failed);
-    assert!(step("kw-0", "http://10.1.0.9:8080", Step::Name).advice.contains("headless"));
+    assert!(step("kw-0", "http://10.1.0.9:8080", Step::Name).advice.contains("MeshPassthrough"));
 }
 
 #[test]

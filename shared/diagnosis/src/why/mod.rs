@@ -37,6 +37,7 @@ mod name;
 mod outside;
 pub mod pair;
 mod permission;
+mod pod;
 mod request;
 mod routes;
 #[cfg(test)]
@@ -337,7 +338,10 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
         is_check: false,
     };
     let request = request::Request::parse(asked.service);
-    let mut trail = routes::follow(&call, &found.backend, &request);
+    let mut trail = match found.is_pod {
+ true => call.reach(&found.backend, &request),
+ false => routes::follow(&call, &found.backend, &request),
+ };
     trail.findings.insert(0, call_path::outbound(&state, &caller, &found));
     behind::of_caller(&state, asked.reports, &caller, &mut trail.findings);
     steps.extend(trail.findings);

@@ -25,6 +25,8 @@ pub(super) struct Found<'a> {
     pub(super) backend: Backend<'a>,
     /// Whether the user gave a host name that applications can resolve, such as `backend.svc.mesh.local`.
     pub(super) is_hostname: bool,
+    /// Whether the user gave the address of one of the service's Pods.
+    pub(super) is_pod: bool,
 }
 
 /// The parsed form of the name that the user gave.
@@ -49,7 +51,7 @@ impl ParsedName {
             Some((authority, _)) => (None, authority),
             None => (None, rest),
         };
-        let (host, port) = rest.rsplit_once(':').map_or((rest, None), |(host, port)| (host, Some(port)));
+        let (host, port) = rest.rsplit_once(':').filter(|_| !rest.ends_with(']') && rest.parse::<IpAddr>().is_err()).map_or((rest, None), |(host, port)| (host, Some(port)));
         let by_scheme = match scheme {
             "http" | "ws" => Some("80"),
             "https" | "wss" => Some("443"),
@@ -57,7 +59,7 @@ impl ParsedName {
         };
         Self {
             kind,
-            host: host.trim_end_matches('.').to_lowercase(),
+            host: host.trim_matches(['[', ']']).trim_end_matches('.').to_lowercase(),
             port: port.or(by_scheme).filter(|port| !port.is_empty()).map(str::to_owned),
         }
     }
@@ -76,13 +78,19 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
         return (
             Some(Found {
                 backend,
-                is_hostname: false,
+                is_hostname: false, is_pod: false,
             }),
             Finding::ok(Step::Name, message),
         );
     }
     let written = ParsedName::parse(text);
     let in_cluster = in_cluster(state, caller, &written);
+    let has_port = |service: &Destination| service.ports().iter().any(|port| written.port.as_ref().is_none_or(|wanted| *wanted == port.port.to_string() || *wanted == port.name));
+    if let (false, Ok(address)) = (in_cluster.is_some_and(has_port), written.host.parse())
+        && let Some((backend, finding)) = super::pod::find(state, caller, address, written.port.as_deref())
+    {
+        return (backend.map(|backend| Found { backend, is_hostname: false, is_pod: true }), finding);
+    }
     if let (None, Ok(address)) = (in_cluster, written.host.replace("localhost", "127.0.0.1").parse::<IpAddr>()) {
         return by_address(state, caller, address, written.port.as_deref());
     }
@@ -123,7 +131,7 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
         message += &format!("; it has {}, add `:PORT` to ask for another one", numbers(destination));
     }
     let backend = Backend { destination, port };
-    (Some(Found { backend, is_hostname }), Finding::ok(Step::Name, message))
+    (Some(Found { backend, is_hostname, is_pod: false }), Finding::ok(Step::Name, message))
 }
 
 fn is_pod(proxy: &Parsed<Dataplane>) -> bool {
@@ -199,11 +207,8 @@ fn by_address<'a>(
         };
         let at = port.map_or_else(|| address.to_string(), |port| format!("{address}:{port}"));
         if is_pod(caller) {
-            let advice = "Name the Service. To call a single Pod, make a headless Service for it, and use the Pod's DNS name";
-            return (
-                None,
-                Finding::failed(Step::Name, format!("{at} is not the name of a service"), advice),
-            );
+            let message = format!("{at} is no Service or Pod of the mesh, so Ursa cannot follow the call");
+            return (None, Finding::unknown(Step::Name, message, "MeshPassthrough decides about it"));
         }
         return (
             None,
@@ -225,7 +230,7 @@ fn by_address<'a>(
     let message = format!("Outbound {} of {name} is {}", outbound.port, title(state, backend.destination));
     let found = Found {
         backend,
-        is_hostname: false,
+        is_hostname: false, is_pod: false,
     };
     (Some(found), Finding::ok(Step::Name, message))
 }
@@ -368,6 +373,7 @@ mod tests {
     fn services_are_written_in_many_ways() {
         for (text, kind, host, port) in [
             ("backend", None, "backend", None),
+            ("http://[fd00::7]/", None, "fd00::7", Some("80")),
             ("backend:8080", None, "backend", Some("8080")),
             ("Backend.svc.mesh.local.", None, "backend.svc.mesh.local", None),
             ("http://backend.svc.mesh.local/a:b?c", None, "backend.svc.mesh.local", Some("80")),
