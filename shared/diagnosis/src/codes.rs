@@ -55,6 +55,7 @@ codes! {
     HiddenZones "hidden-zones" Failures, "A hidden zone has no tunnel, or its relay cannot tell it apart";
     ZoneChecks "zone-checks" Never("its open alarms stay open"), "A zone's own checks are not known";
     Changes "changes" Never("it passes, or its cause is sent"), "A zone lacks the newest revision";
+    VirtualIps "virtual-ips" Failures, "Real addresses lie in the ranges of virtual IPs";
     Recovery "recovery" Never(ADVICE), "A zone recovers its data, or could not recover all of it";
     Deletions "deletions" Failures, "A deletion waits for your decision";
 

@@ -1,5 +1,5 @@
-//! The health checks of a zone's Kubernetes cluster: whether the API server responds, whether Pods lack their sidecar, and whether sidecars
-//! trust an earlier CA of the control plane.
+//! The health checks of a zone's Kubernetes cluster: whether the API server responds, whether Pods lack their sidecar, whether sidecars
+//! trust an earlier CA of the control plane, and whether virtual IPs hide the cluster's addresses.
 //!
 //! Tasks keep the facts up to date, so a check never waits for the API server. A fact that has not been read is unknown.
 
@@ -9,16 +9,19 @@ use std::{
     time::Duration,
 };
 
-use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use kube::{Api, Client, ResourceExt, core::PartialObjectMeta};
 use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::Instant};
-use ursa_diagnosis::{Finding, Verdict, listed};
+use ursa_diagnosis::{Code, Finding, Verdict, listed};
 use ursa_pki::Bundle;
 use ursa_plane::Host;
 use ursa_runtime::{error::Chain, heartbeat, lease::within, tasks::OnExit};
+use ursa_zone_world::ranges::VirtualIps;
 
 use super::{
+    Config,
+    services::cluster_ips,
     admission::OF_OPENSHIFT,
     inject::{self, INJECTED, INJECTION},
     watch::{Access, Update, Watch},
@@ -35,8 +38,11 @@ pub(super) struct Checks(Arc<Mutex<Facts>>);
 
 #[derive(Default)]
 struct Facts {
-    /// The namespace of this control plane. Its Pods get no sidecar, as those of `kube-system`.
+    /// The namespace of this control plane. Its Pods get no sidecar.
     own_namespace: String,
+    virtual_ips: VirtualIps,
+    /// The addresses that lie in `virtual_ips`, with their owners, by namespace.
+    overlaps: BTreeMap<String, Vec<String>>,
     /// The CA of this control plane's certificates.
     ca_pem: String,
     /// When the first of the consecutive failed probes began, and why the last one failed.
@@ -100,6 +106,20 @@ impl Checks {
         };
     }
 
+    /// Records the addresses of one namespace's Pods and Services that lie in the ranges of virtual IPs.
+    pub(super) fn note_addresses<'a>(&self, namespace: &str, pods: impl Iterator<Item = &'a Pod>, services: impl Iterator<Item = &'a Service>) {
+        let of_pods = pods.flat_map(|pod| crate::pod_state::addresses(pod).map(move |ip| (ip, "Pod", &pod.metadata)));
+        let of_services = services.flat_map(|service| cluster_ips(service).map(move |ip| (ip, "Service", &service.metadata)));
+        let mut facts = self.0.lock();
+        let hidden = of_pods.chain(of_services).filter(|(ip, ..)| ip.parse().is_ok_and(|ip| facts.virtual_ips.contains(ip)));
+        let mut found = Vec::from_iter(hidden.map(|(ip, kind, object)| format!("{ip} of {kind} {namespace}/{}", object.name.as_deref().unwrap_or_default())));
+        found.dedup();
+        match found.is_empty() {
+            true => facts.overlaps.remove(namespace),
+            false => facts.overlaps.insert(namespace.to_owned(), found),
+        };
+    }
+
     fn note_namespaces(&self, update: Update<PartialObjectMeta<Namespace>>) {
         let mut facts = self.0.lock();
         let all = facts.namespaces.get_or_insert_default();
@@ -125,7 +145,7 @@ impl Checks {
 
     fn findings(&self) -> Vec<Finding> {
         let facts = self.0.lock();
-        [facts.api_server(), facts.without_sidecar(), facts.old_cas()]
+        [facts.api_server(), facts.without_sidecar(), facts.old_cas(), overlap(facts.overlaps.values().flatten().cloned().collect())]
             .into_iter()
             .flatten()
             .collect()
@@ -156,8 +176,8 @@ impl Facts {
             return Some(Finding::new(Verdict::Unknown, message, ""));
         };
         let needs_sidecar = |(namespace, _, problem): &(&str, &str, Problem)| {
-            let is_skipped = ["kube-system", &self.own_namespace].contains(namespace);
-            !is_skipped && matches!(problem, Problem::NoSidecar(asks) if *asks || namespaces.contains(*namespace))
+            let is_labelled = *namespace != "kube-system" && namespaces.contains(*namespace);
+            *namespace != self.own_namespace && matches!(problem, Problem::NoSidecar(asks) if *asks || is_labelled)
         };
         let pods = names(self.problems().filter(needs_sidecar))?;
         Some(Finding::new(
@@ -177,6 +197,15 @@ impl Facts {
     }
 }
 
+/// Returns the finding about real `addresses` that lie in the ranges of virtual IPs, or `None` if there are none.
+pub fn overlap(addresses: Vec<String>) -> Option<Finding> {
+    addresses.first()?;
+    let message = format!("Sidecars cannot reach real addresses in the ranges of virtual IPs: {}", listed(addresses.into_iter()));
+    let advice = "Give the zone's setting `virtual_ips` ranges that your network does not use; in the chart, it is `controlPlane.config.virtual_ips`. \
+        Then restart the Pods of the mesh. On machines, run `dataplane transparent-proxy install` with `--virtual-ips`";
+    Some(Finding::new(Verdict::Failed, message, advice).code(Code::VirtualIps))
+}
+
 /// Lists Pods as `namespace/name`. Returns `None` if there are none.
 fn names<'a>(pods: impl Iterator<Item = (&'a str, &'a str, Problem)>) -> Option<String> {
     Some(listed(pods.map(|(namespace, pod, _)| format!("{namespace}/{pod}")))).filter(|names| !names.is_empty())
@@ -184,9 +213,10 @@ fn names<'a>(pods: impl Iterator<Item = (&'a str, &'a str, Problem)>) -> Option<
 
 /// Adds the checks to the host, and starts the tasks that collect their facts. The caller must pass the Pods to
 /// [`Checks::note_pods`].
-pub(super) fn start(client: &Client, access: &Access, own_namespace: &str, host: &Host) -> Checks {
+pub(super) fn start(client: &Client, access: &Access, config: &Config, host: &Host) -> Checks {
     let checks = Checks(Arc::new(Mutex::new(Facts {
-        own_namespace: own_namespace.to_owned(),
+        own_namespace: config.namespace.clone(),
+        virtual_ips: config.virtual_ips,
         ca_pem: host.tls.ca_pem().to_owned(),
         ..Facts::default()
     })));

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde::{Deserialize, Serialize};
 use ursa_plane::config::Listen;
+use ursa_zone_world::ranges::VirtualIps;
 
 use crate::inject::resources::requirements;
 
@@ -40,6 +41,9 @@ pub struct Config {
     pub global_api: GlobalApi,
     /// Where the admission webhooks listen.
     pub webhooks: Listen,
+    /// A copy of the zone's setting `virtual_ips`.
+    #[serde(skip)]
+    pub virtual_ips: VirtualIps,
 }
 
 /// The REST API of the global control plane. The files are read for each connection, so they can be replaced.
@@ -77,6 +81,7 @@ impl Default for Config {
             gateway_namespaces: Vec::new(),
             global_api: GlobalApi::default(),
             webhooks: Listen::everywhere(5443),
+            virtual_ips: VirtualIps::default(),
         }
     }
 }

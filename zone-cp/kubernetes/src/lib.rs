@@ -81,6 +81,7 @@ use ursa_runtime::{lease::within, tasks::ExitStatus, tls::ServerTls};
 use self::active::{Active, Candidate};
 pub use self::{
     cert_manager::{CertManager, SignError},
+    checks::overlap,
     config::Config,
     restarts::Restarts,
     scale::Scaler,
@@ -251,7 +252,7 @@ impl Cluster {
             );
             multi_cluster::start(&self.client, &access, place.clone(), is_federated, host);
             let addresses = [url(&self.config, &self.config.service), url(&self.config, SERVICE)];
-            let checks = checks::start(&self.client, &access, &self.config.namespace, host);
+            let checks = checks::start(&self.client, &access, &self.config, host);
             pods::start(&self.client, &access, place.clone(), &addresses, checks, self.restarts(), host);
             events::start(&self.client, place.clone(), self.config.service.clone(), host);
             service_routes::start(&self.client, &access, place.clone(), host);

@@ -14,6 +14,7 @@ use ursa_runtime::{
     config, telemetry,
 };
 use ursa_zone_kubernetes as kubernetes;
+use ursa_zone_world::ranges::VirtualIps;
 
 use crate::{cli::Overrides, derive::origin, signing::vault, traffic};
 
@@ -31,6 +32,8 @@ pub struct Config {
     pub cluster: Option<Cluster>,
     pub global: Global,
     pub kubernetes: kubernetes::Config,
+    /// The ranges from which destinations get their virtual IPs. No real address of the zone's network may be in them.
+    pub virtual_ips: VirtualIps,
     /// How much history is kept. A zone's default is 10,000 revisions and 7 days.
     pub history: History,
     pub events: Events,
@@ -124,6 +127,7 @@ impl Default for Config {
             cluster: None,
             global: Global::default(),
             kubernetes: kubernetes::Config::default(),
+            virtual_ips: VirtualIps::default(),
             history: History {
                 max_revisions: 10_000,
                 max_age: Duration::from_secs(7 * 24 * 3600),
@@ -149,7 +153,7 @@ impl Default for Config {
 
 impl Config {
     /// Validates the configuration, and reports all problems at once.
-    pub fn validate(self) -> Result<Self, config::Error> {
+    pub fn validate(mut self) -> Result<Self, config::Error> {
         let mut problems = config::Problems::new();
         match self.zone.parse::<ZoneName>() {
             _ if self.zone.is_empty() => problems.check(false, || "zone must be set: the name of this zone".into()),
@@ -164,6 +168,10 @@ impl Config {
                 "cluster does not go with kubernetes.enabled: Kubernetes stores the resources, and the Pods elect the active one".into()
             });
         }
+        for problem in self.virtual_ips.problems() {
+            problems.check(false, || problem);
+        }
+        self.kubernetes.virtual_ips = self.virtual_ips;
         self.tls.validate(&mut problems);
         self.history.validate(&mut problems);
         self.events.validate(&mut problems);

@@ -24,6 +24,7 @@ pub mod key_sets;
 pub mod leases;
 pub mod metrics;
 pub mod monitoring;
+mod overlaps;
 mod own_keys;
 pub mod proxy_metrics;
 pub mod quotas;

@@ -110,7 +110,12 @@ pub(crate) fn registrations(config: &Config, service: &str, ca_pem: &str) -> [(&
     not_exempt.push(label(INJECTION, "NotIn", &DISABLED));
     let of_namespaces = injecting("inject.ursa.io", "In", not_exempt);
     // The second webhook selects Pods that opt in with their own label, in namespaces that do not opt in.
-    let of_pods = injecting("inject-pods.ursa.io", "NotIn", vec![label(INJECTION, "In", &ENABLED)]);
+    // That includes `kube-system`, where k3s and RKE2 run their ingress controllers.
+    let not_own = label("kubernetes.io/metadata.name", "NotIn", &[&config.namespace]);
+    let of_pods = MutatingWebhook {
+        namespace_selector: selector(vec![label(INJECTION, "NotIn", &ENABLED), not_own]),
+        ..injecting("inject-pods.ursa.io", "NotIn", vec![label(INJECTION, "In", &ENABLED)])
+    };
     // `kubectl debug --copy-to` removes that label from its copy, and keeps the sidecar. This webhook adds no sidecar, so it may be skipped.
     let has_sidecar = format!("has(object.spec.initContainers) && object.spec.initContainers.exists(c, c.name == '{SIDECAR}')");
     let of_copies = MutatingWebhook {

@@ -195,8 +195,12 @@ fn nobody_asks_about_the_pods_that_this_control_plane_needs() {
         .filter(|webhook| webhook["rules"][0]["resources"][0] == "pods")
         .collect();
     assert_eq!(of_pods.len(), 3);
-    let others = json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system", config.namespace]});
     for webhook in of_pods {
+        let skipped = match webhook["objectSelector"]["matchExpressions"][0]["operator"] == "In" {
+            true => json!([config.namespace]),
+            false => json!(["kube-system", config.namespace]),
+        };
+        let others = json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": skipped});
         let selected = webhook["namespaceSelector"]["matchExpressions"].as_array().unwrap();
         assert!(selected.contains(&others), "{webhook}");
     }

@@ -86,3 +86,20 @@ async fn a_frozen_api_server_fails_until_it_responds() {
     checks.probe(&Api::all(client(vec![(200, namespace)]))).await;
     assert_eq!(found(&checks), []);
 }
+
+#[test]
+fn an_address_among_the_virtual_ips_fails_until_they_move() {
+    let checks = Checks::default();
+    let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "db"}, "status": {"podIP": "241.10.0.5"}})).unwrap();
+    let service: Service = serde_json::from_value(json!({"metadata": {"name": "db"}, "spec": {"clusterIP": "10.96.0.9"}})).unwrap();
+    let failures = || {
+        checks.note_addresses("shop", [&pod].into_iter(), [&service].into_iter());
+        let failed = checks.findings().into_iter().filter(|finding| finding.verdict == Verdict::Failed);
+        String::from_iter(failed.map(|finding| finding.message))
+    };
+    assert!(failures().ends_with(": 241.10.0.5 of Pod shop/db"));
+    checks.0.lock().virtual_ips.mesh_service = "10.96.0.0/16".to_owned().try_into().unwrap();
+    assert!(failures().ends_with(": 10.96.0.9 of Service shop/db"));
+    checks.0.lock().virtual_ips.mesh_service = "198.18.0.0/16".to_owned().try_into().unwrap();
+    assert_eq!(failures(), "");
+}

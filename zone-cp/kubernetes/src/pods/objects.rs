@@ -86,6 +86,7 @@ pub(super) fn trim(pod: &mut Pod) {
     pod.status = status.map(|status| PodStatus {
         phase: status.phase,
         pod_ip: status.pod_ip,
+        pod_ips: status.pod_ips.filter(|all| all.len() > 1),
         conditions: status
             .conditions
             .map(|all| all.into_iter().filter(|one| one.type_ == "Ready").collect()),

@@ -146,6 +146,8 @@ impl Task {
     async fn reconcile(&mut self, view: &View) -> bool {
         for namespace in std::mem::take(&mut self.unchecked) {
             self.checks.note_pods(&namespace, of_namespace(&self.cluster.pods, &namespace));
+            let services = of_namespace(&self.cluster.services, &namespace);
+            self.checks.note_addresses(&namespace, of_namespace(&self.cluster.pods, &namespace), services);
             self.restarts.note_pods(&namespace, of_namespace(&self.cluster.pods, &namespace));
         }
         self.restarts.note_complete();
