@@ -151,6 +151,7 @@ nightly-clusters:
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=injection::nightly
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST="nightly::webhooks nightly::reports"
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=nightly::upgrades
+	@$(MAKE) --no-print-directory test-neighbours
 	@KUBERNETES=1.30 DUAL_STACK=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=services::
 	@$(MAKE) --no-print-directory test-platforms
 	@$(MAKE) --no-print-directory test-gateway-api
@@ -297,6 +298,13 @@ test-platforms: ## test: follow the install page, and call each shape of Service
 	$(unless_given)$(CARGO) build --locked --bin ursactl
 	@AWKWARD=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=production
 	@AWKWARD=1 $(MAKE) --no-print-directory test-kubernetes CHECKS="docs zone" TEST="services:: nightly::values"
+
+# Debian's Prometheus cannot discover Pods.
+NEIGHBOURS := $(abspath $(TARGET))/neighbours
+.PHONY: test-neighbours
+test-neighbours: ## test: a real Traefik and a real Prometheus call Pods in a test cluster; needs micromamba
+	@test -x $(NEIGHBOURS)/bin/traefik || micromamba create --quiet --yes --prefix $(NEIGHBOURS) --override-channels --channel conda-forge traefik=3.7.1 prometheus=2.34.0
+	@TRAEFIK_BIN=$(NEIGHBOURS)/bin/traefik PROMETHEUS_BIN=$(NEIGHBOURS)/bin/prometheus $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST="$(or $(TEST),nightly::neighbours)"
 
 test-gateway-api: envoy ## test: run the conformance suite of the Gateway API in a test cluster | TEST=name runs one test; SIDECARS=1 puts the backends in the mesh; MESH=1 runs the mesh profiles
 	@$(BED)/build.sh

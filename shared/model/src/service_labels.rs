@@ -126,7 +126,12 @@ pub fn is_pod(dataplane: &Resource) -> bool {
 
 /// Returns a Pod's address in its second IP family.
 pub fn second_address(dataplane: &Resource) -> Option<IpAddr> {
-    dataplane.label(SECOND_ADDRESS).filter(|_| is_pod(dataplane))?.replace('-', ":").parse().ok()
+    dataplane
+        .label(SECOND_ADDRESS)
+        .filter(|_| is_pod(dataplane))?
+        .replace('-', ":")
+        .parse()
+        .ok()
 }
 
 /// Whether connections to a port of a Pod bypass its sidecar.

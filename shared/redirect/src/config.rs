@@ -155,7 +155,9 @@ pub enum Error {
     NoDefaultUser,
     #[error("give only one of --redirect-dns and --redirect-all-dns-traffic")]
     TwoKindsOfDns,
-    #[error("--virtual-ips has {range}: give the ranges of the zone's setting virtual_ips, which are IPv4 with a prefix length from 8 to 16")]
+    #[error(
+        "--virtual-ips has {range}: give the ranges of the zone's setting virtual_ips, which are IPv4 with a prefix length from 8 to 16"
+    )]
     VirtualIps { range: Network },
 }
 

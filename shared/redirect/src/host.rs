@@ -96,10 +96,16 @@ impl Host {
         }
         steps.extend(self.add_routes(&settings, source));
         steps.push(Step::Run {
-            call: self.tools.load(&ruleset::ruleset(&settings, self.tools.addresses_without_fib().as_deref())),
+            call: self
+                .tools
+                .load(&ruleset::ruleset(&settings, self.tools.addresses_without_fib().as_deref())),
             undo: None,
         });
-        let earlier = self.machine.routed().into_iter().filter(|range| routes(&settings).all(|wanted| wanted != range));
+        let earlier = self
+            .machine
+            .routed()
+            .into_iter()
+            .filter(|range| routes(&settings).all(|wanted| wanted != range));
         steps.extend(earlier.map(|range| Step::Try(self.remove_route(&range))));
         match settings.capture_all {
             true => steps.push(Step::Try(self.add_route(CAPTURE_MARK, source))),

@@ -158,7 +158,9 @@ impl Machine {
 
     /// Whether a connection to 243.255.255.254, by which a sidecar tests the rules, stays on this machine.
     pub fn routes_probe(&self) -> bool {
-        self.routed().iter().any(|range| [VIRTUAL_IPS[2], PROBE_ROUTE].contains(&range.as_str()))
+        self.routed()
+            .iter()
+            .any(|range| [VIRTUAL_IPS[2], PROBE_ROUTE].contains(&range.as_str()))
     }
 
     /// Whether all outbound connections are redirected. This needs no privileges.

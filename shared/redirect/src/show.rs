@@ -130,7 +130,14 @@ impl Report {
     fn find_problems(&self, host: &Host, table: Option<&Table>) -> Vec<String> {
         let mut problems = Vec::new();
         let is_in_force = matches!(self.state, State::Installed | State::Altered);
-        let spans = |ranges: &[String]| Vec::from_iter(ranges.iter().filter_map(|range| range.parse::<Addresses>().ok()).map(|range| range.span));
+        let spans = |ranges: &[String]| {
+            Vec::from_iter(
+                ranges
+                    .iter()
+                    .filter_map(|range| range.parse::<Addresses>().ok())
+                    .map(|range| range.span),
+            )
+        };
         let routed = spans(&Vec::from_iter(host.machine.routed()));
         let mut wanted = table.into_iter().flat_map(|table| spans(table.set("virtual_ips")));
         let lacks_route = routed.is_empty() || wanted.any(|range| !subtract(range, routed.iter().copied()).is_empty());

@@ -180,7 +180,10 @@ impl Tools {
         matches!(check.run(), Err(Error::Failed { .. })).then(|| {
             // The rules learn an address that is missing here.
             let listed = Call::new(&self.ip, &["-o", "addr", "show"]).run().unwrap_or_default();
-            listed.lines().filter_map(|line| line.split_whitespace().nth(3)?.split('/').next()?.parse().ok()).collect()
+            listed
+                .lines()
+                .filter_map(|line| line.split_whitespace().nth(3)?.split('/').next()?.parse().ok())
+                .collect()
         })
     }
 

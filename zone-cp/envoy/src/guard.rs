@@ -59,7 +59,9 @@ pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entran
             let mut is_closed = false;
             if matches!(entrance, Entrance::Inbound(port) if builder.is_unlisted(port)) {
                 // Without a Service, a port cannot name its protocol. Under a guard, it takes no more calls than a port without an inbound.
-                is_closed = guards.iter().any(|guard| !guard.as_ref().is_ok_and(|guard| guard.filters.is_empty()))
+                is_closed = guards
+                    .iter()
+                    .any(|guard| !guard.as_ref().is_ok_and(|guard| guard.filters.is_empty()))
                     && inbound.chain.tls.is_some()
                     && !mesh_tls::takes_plain_text(builder.matched, builder.dataplane, None);
             } else {

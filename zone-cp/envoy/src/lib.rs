@@ -13,7 +13,10 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
-use ursa_model::kind::{dataplane::{Dataplane, Inbound}, mesh_gateway::MeshGateway};
+use ursa_model::kind::{
+    dataplane::{Dataplane, Inbound},
+    mesh_gateway::MeshGateway,
+};
 use ursa_policy::{Destinations, Matched, Mesh, Parsed, Shadow};
 use ursa_zone_world::{
     demand::Demand,
@@ -349,10 +352,12 @@ impl Builder<'_> {
     /// Like [`Self::listen`], and also adds a copy of the listener at the address `second`. One listener with both addresses would lose its
     /// connections when the second one comes or goes.
     fn listen_twice(&mut self, name: &str, listener: Listener, second: Option<IpAddr>) -> bool {
-        let copy = second.filter(|_| self.redirected.ipv6 && listener.source == Source::HandedOver).map(|ip| Listener {
-            socket: Socket { ip, ..listener.socket },
-            ..listener.clone()
-        });
+        let copy = second
+            .filter(|_| self.redirected.ipv6 && listener.source == Source::HandedOver)
+            .map(|ip| Listener {
+                socket: Socket { ip, ..listener.socket },
+                ..listener.clone()
+            });
         let listens = self.listen(name, listener);
         if let Some(copy) = copy.filter(|_| listens) {
             self.listen(&format!("{name}{}", names::SECOND_ADDRESS), copy);

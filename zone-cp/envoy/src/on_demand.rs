@@ -82,7 +82,10 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
     let family = listener.socket.ip;
     let (name, path) = match family {
         IpAddr::V4(_) => (names::ON_DEMAND.to_owned(), names::socket(&files.workdir, "on-demand")),
-        IpAddr::V6(_) => (format!("{}_ipv6", names::ON_DEMAND), names::socket(&files.workdir, "ipv6-on-demand")),
+        IpAddr::V6(_) => (
+            format!("{}_ipv6", names::ON_DEMAND),
+            names::socket(&files.workdir, "ipv6-on-demand"),
+        ),
     };
     listener.chains.iter_mut().for_each(|chain| choose_by_matcher(chain, family));
     // After a connection has waited for its service's configuration, Envoy passes it to a second listener. That listener has copies of the
@@ -99,9 +102,14 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
     };
     builder.listen(&name, second_pass);
     let released = demand.released.iter().filter(|address| address.is_ipv4() == family.is_ipv4());
-    builder.plan.clusters.extend(released.map(|address| (format!("{WANTED}{address}"), to_second_pass(&path))));
+    builder
+        .plan
+        .clusters
+        .extend(released.map(|address| (format!("{WANTED}{address}"), to_second_pass(&path))));
     if demand.calls_pods {
-        listener.chains.insert(0, waiting_chain("on-demand-pods", of_pods(builder, demand), family));
+        listener
+            .chains
+            .insert(0, waiting_chain("on-demand-pods", of_pods(builder, demand), family));
     }
     let takes = chosen.map(|chosen| of_services(builder, demand, chosen)).unwrap_or_default();
     listener.chains.insert(0, waiting_chain("on-demand", takes, family));
@@ -128,7 +136,12 @@ fn choose_by_matcher(chain: &mut FilterChain, family: IpAddr) {
 fn of_services(builder: &mut Builder<'_>, demand: &Demand, chosen: &Chosen) -> Traffic {
     builder.reads.add(&Topic::Ranges);
     let mesh = builder.mesh;
-    let ranges = mesh.directory.virtual_ips.all().into_iter().chain(mesh.cluster_ranges.iter().copied());
+    let ranges = mesh
+        .directory
+        .virtual_ips
+        .all()
+        .into_iter()
+        .chain(mesh.cluster_ranges.iter().copied());
     Traffic {
         to: match demand.scans {
             true => mesh.directory.addresses().map(exact).collect(),

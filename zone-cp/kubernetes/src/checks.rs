@@ -21,9 +21,9 @@ use ursa_zone_world::ranges::VirtualIps;
 
 use super::{
     Config,
-    services::cluster_ips,
     admission::OF_OPENSHIFT,
     inject::{self, INJECTED, INJECTION},
+    services::cluster_ips,
     watch::{Access, Update, Watch},
 };
 
@@ -107,12 +107,21 @@ impl Checks {
     }
 
     /// Records the addresses of one namespace's Pods and Services that lie in the ranges of virtual IPs.
-    pub(super) fn note_addresses<'a>(&self, namespace: &str, pods: impl Iterator<Item = &'a Pod>, services: impl Iterator<Item = &'a Service>) {
+    pub(super) fn note_addresses<'a>(
+        &self,
+        namespace: &str,
+        pods: impl Iterator<Item = &'a Pod>,
+        services: impl Iterator<Item = &'a Service>,
+    ) {
         let of_pods = pods.flat_map(|pod| crate::pod_state::addresses(pod).map(move |ip| (ip, "Pod", &pod.metadata)));
         let of_services = services.flat_map(|service| cluster_ips(service).map(move |ip| (ip, "Service", &service.metadata)));
         let mut facts = self.0.lock();
-        let hidden = of_pods.chain(of_services).filter(|(ip, ..)| ip.parse().is_ok_and(|ip| facts.virtual_ips.contains(ip)));
-        let mut found = Vec::from_iter(hidden.map(|(ip, kind, object)| format!("{ip} of {kind} {namespace}/{}", object.name.as_deref().unwrap_or_default())));
+        let hidden = of_pods
+            .chain(of_services)
+            .filter(|(ip, ..)| ip.parse().is_ok_and(|ip| facts.virtual_ips.contains(ip)));
+        let mut found = Vec::from_iter(
+            hidden.map(|(ip, kind, object)| format!("{ip} of {kind} {namespace}/{}", object.name.as_deref().unwrap_or_default())),
+        );
         found.dedup();
         match found.is_empty() {
             true => facts.overlaps.remove(namespace),
@@ -145,10 +154,15 @@ impl Checks {
 
     fn findings(&self) -> Vec<Finding> {
         let facts = self.0.lock();
-        [facts.api_server(), facts.without_sidecar(), facts.old_cas(), overlap(facts.overlaps.values().flatten().cloned().collect())]
-            .into_iter()
-            .flatten()
-            .collect()
+        [
+            facts.api_server(),
+            facts.without_sidecar(),
+            facts.old_cas(),
+            overlap(facts.overlaps.values().flatten().cloned().collect()),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
     }
 }
 
@@ -200,7 +214,10 @@ impl Facts {
 /// Returns the finding about real `addresses` that lie in the ranges of virtual IPs, or `None` if there are none.
 pub fn overlap(addresses: Vec<String>) -> Option<Finding> {
     addresses.first()?;
-    let message = format!("Sidecars cannot reach real addresses in the ranges of virtual IPs: {}", listed(addresses.into_iter()));
+    let message = format!(
+        "Sidecars cannot reach real addresses in the ranges of virtual IPs: {}",
+        listed(addresses.into_iter())
+    );
     let advice = "Give the zone's setting `virtual_ips` ranges that your network does not use; in the chart, it is `controlPlane.config.virtual_ips`. \
         Then restart the Pods of the mesh. On machines, run `dataplane transparent-proxy install` with `--virtual-ips`";
     Some(Finding::new(Verdict::Failed, message, advice).code(Code::VirtualIps))

@@ -23,9 +23,14 @@ pub(crate) fn addresses(pod: &Pod) -> impl Iterator<Item = &str> {
 pub(crate) fn redirect_values(pod: &Pod, flag: &str) -> Vec<String> {
     let of_plugin: Option<Vec<String>> = pod.annotations().get(REDIRECT).and_then(|flags| serde_json::from_str(flags).ok());
     let containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
-    let of_init = containers.filter(|container| container.name == INIT).flat_map(|container| &container.args);
+    let of_init = containers
+        .filter(|container| container.name == INIT)
+        .flat_map(|container| &container.args);
     let lists = of_init.chain(&of_plugin).flatten().filter_map(|given| given.strip_prefix(flag));
-    lists.flat_map(|list| list.split(',')).map(|value| value.trim().to_owned()).collect()
+    lists
+        .flat_map(|list| list.split(','))
+        .map(|value| value.trim().to_owned())
+        .collect()
 }
 
 pub(crate) fn has_sidecar(pod: &Pod) -> bool {

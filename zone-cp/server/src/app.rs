@@ -164,7 +164,10 @@ async fn serve(
     }
 
     let store: Arc<dyn Propose> = Arc::new(ToStore::new(host.plane.clone(), host.events.clone(), &mut host.registry.lock()));
-    let (worlds, world_views) = watch::channel(Arc::new(World { virtual_ips: config.virtual_ips, ..World::empty(zone.clone()) }));
+    let (worlds, world_views) = watch::channel(Arc::new(World {
+        virtual_ips: config.virtual_ips,
+        ..World::empty(zone.clone())
+    }));
     crate::overlaps::add_check(host, world_views.clone());
     let connections = Connections::default();
     let reachability = Reachability::default();

@@ -27,6 +27,8 @@ use crate::{
     support::{Addresses, MESH, Zone, east, labels as label_map, spiffe_id},
 };
 
+mod pods;
+
 const OUTBOUND: &str = "self_transparentproxy_passthrough_outbound_ipv4";
 
 fn zone(workdir: &str) -> Zone {

@@ -81,7 +81,9 @@ impl Topic {
                 | Self::AnyEndpoint
                 | Self::Policies(_)
                 | Self::IdTokens
-| Self::Pod(_) | Self::AnyPod | Self::PodRanges
+                | Self::Pod(_)
+                | Self::AnyPod
+                | Self::PodRanges
                 | Self::Called(_)
                 | Self::Permitted(_)
         )

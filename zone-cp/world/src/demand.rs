@@ -70,7 +70,8 @@ pub struct ChosenService {
 impl Demand {
     /// Whether a first connection to the address waits only because a Pod may have it.
     pub fn is_pod_lookup(&self, mesh: &MeshWorld, address: IpAddr) -> bool {
-        let may_be_service = || mesh.directory.virtual_ips.contains(address) || mesh.cluster_ranges.iter().any(|range| range.contains(address));
+        let may_be_service =
+            || mesh.directory.virtual_ips.contains(address) || mesh.cluster_ranges.iter().any(|range| range.contains(address));
         self.calls_pods && mesh.pods.covers(address) && !may_be_service()
     }
 

@@ -29,7 +29,10 @@ use ursa_model::{
 };
 use ursa_policy::{Destination, Parsed};
 
-use crate::{ranges::{Range, VirtualIps}, services::is_local};
+use crate::{
+    ranges::{Range, VirtualIps},
+    services::is_local,
+};
 
 mod cover;
 mod records;
@@ -226,7 +229,9 @@ impl Directory {
             }
         }
         if !self.addresses.contains_key(kri)
-            && let Some(address) = earlier.filter(|address| self.virtual_ips.contains(*address)).or_else(|| self.free_virtual_ip(kri))
+            && let Some(address) = earlier
+                .filter(|address| self.virtual_ips.contains(*address))
+                .or_else(|| self.free_virtual_ip(kri))
         {
             self.give(kri, address);
         }
@@ -242,7 +247,11 @@ impl Directory {
 
     /// Returns the virtual IP for a new destination, or `None` if its range is full.
     fn free_virtual_ip(&self, kri: &Kri) -> Option<IpAddr> {
-        let Range { first: IpAddr::V4(first), bits } = self.virtual_ips.of_kind(kri.kind()?)? else {
+        let Range {
+            first: IpAddr::V4(first),
+            bits,
+        } = self.virtual_ips.of_kind(kri.kind()?)?
+        else {
             return None;
         };
         let usable = u32::MAX.checked_shr(bits)?.checked_sub(2 * MARGIN)? + 1;
@@ -351,7 +360,12 @@ impl Directory {
 pub(crate) fn of_cluster(resource: &Resource) -> Vec<IpAddr> {
     let is_ours = resource.label(labels::MANAGED_BY) == Some(K8S_CONTROLLER) && is_local(resource);
     let status: Option<MeshServiceStatus> = is_ours.then(|| resource.status().ok()).flatten();
-    let all = || status.iter().flat_map(|status| &status.vips).filter_map(|vip| vip.ip.parse::<IpAddr>().ok());
+    let all = || {
+        status
+            .iter()
+            .flat_map(|status| &status.vips)
+            .filter_map(|vip| vip.ip.parse::<IpAddr>().ok())
+    };
     all().find(IpAddr::is_ipv4).into_iter().chain(all().find(IpAddr::is_ipv6)).collect()
 }
 

@@ -12,7 +12,13 @@ use ursa_model::Kind;
 /// The prefix lengths of a range of virtual IPs. The smallest range holds 65,024 services.
 const VIRTUAL_BITS: RangeInclusive<u32> = 8..=16;
 /// The ranges to which no connection can be redirected: this network, loopback, link-local, multicast and broadcast (RFC 6890).
-const UNUSABLE: [([u8; 4], u32); 5] = [([0; 4], 8), ([127, 0, 0, 0], 8), ([169, 254, 0, 0], 16), ([224, 0, 0, 0], 4), ([255; 4], 32)];
+const UNUSABLE: [([u8; 4], u32); 5] = [
+    ([0; 4], 8),
+    ([127, 0, 0, 0], 8),
+    ([169, 254, 0, 0], 16),
+    ([224, 0, 0, 0], 4),
+    ([255; 4], 32),
+];
 
 /// A CIDR range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -64,7 +70,9 @@ impl TryFrom<String> for Range {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let parts = text.split_once('/').and_then(|(first, bits)| first.parse().ok().zip(bits.parse().ok()));
+        let parts = text
+            .split_once('/')
+            .and_then(|(first, bits)| first.parse().ok().zip(bits.parse().ok()));
         let range = parts.map(|(first, bits)| Self { first, bits });
         range
             .filter(|range| range.contains(range.first))
@@ -119,10 +127,17 @@ impl VirtualIps {
     pub fn problems(&self) -> Vec<String> {
         let problem = |(index, range): (usize, Range)| {
             if !range.first.is_ipv4() || !VIRTUAL_BITS.contains(&range.bits) {
-                return Some(format!("virtual_ips: {range} must be an IPv4 range with a prefix length from 8 to 16"));
+                return Some(format!(
+                    "virtual_ips: {range} must be an IPv4 range with a prefix length from 8 to 16"
+                ));
             }
             let unusable = UNUSABLE.map(|(first, bits)| Range::around(first.into(), bits));
-            let other = self.all().into_iter().take(index).chain(unusable).find(|other| other.overlaps(range))?;
+            let other = self
+                .all()
+                .into_iter()
+                .take(index)
+                .chain(unusable)
+                .find(|other| other.overlaps(range))?;
             Some(format!("virtual_ips: {range} overlaps {other}: choose another range"))
         };
         self.all().into_iter().enumerate().filter_map(problem).collect()

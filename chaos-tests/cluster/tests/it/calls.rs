@@ -43,7 +43,7 @@ metadata: { name: each }
 spec: { clusterIP: None, selector: { app: web }, ports: [{ port: 80, targetPort: http, appProtocol: http }] }";
     shop.apply(headless).run().await;
     // Port 80 is the Service's. The Pod listens on another one, so only the sidecar can make this call succeed.
-    let by_address = format!("wget -q -O- http://{}/", shop::address(&pods[0]));
+    let by_address = format!("wget -q -O- http://{}/", shop::socket(shop::address(&pods[0]), 80));
     shop.exec("client", &by_address).prints("hello").await;
     let by_name = format!("wget -q -O- http://each.$NAMESPACE.svc.{ZONE}.mesh.local/");
     shop.exec("client", &by_name).prints("hello").await;

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use ursa_test_kit::cluster::{Cluster, Failure, Namespace, condition, wait, wait_for_list};
 
 use crate::leaving::set_tls_mode;
-use crate::shop::{address, secure_mesh};
+use crate::shop::{address, secure_mesh, socket};
 
 /// Where a client sends its calls.
 #[derive(Clone, Copy, PartialEq)]
@@ -19,10 +19,12 @@ enum To {
     Name(u16),
     /// The address of each endpoint, at this port.
     Pods(u16),
+    /// The last address of each endpoint, at this port. In a cluster with two IP families, it is of the second one.
+    LastOfPods(u16),
     NodePort,
     /// The first of the Service's cluster IPs, at port 80. Its name may give BusyBox the other one, and BusyBox tries only one address.
     FirstIp,
-    /// The last of the Service's cluster IPs, at port 80. In a cluster with two IP families, it is an IPv6 address.
+    /// The last of the Service's cluster IPs, at port 80. In a cluster with two IP families, it is of the second one.
     LastIp,
 }
 
@@ -55,7 +57,13 @@ const fn refused(words: &'static str, shape: Shape) -> Shape {
 }
 
 const TWO_PORTS: &str = "ports: [{ name: a, port: 80, targetPort: http, appProtocol: http }, { name: b, port: 81, targetPort: 9090 }]";
-const SHAPES: [Shape; 22] = [
+const SHAPES: [Shape; 23] = [
+    shape(
+        "pod-address",
+        "ports: [{ port: 80, targetPort: 5050, appProtocol: http }]",
+        To::LastOfPods(5050),
+        5050,
+    ),
     shape("two-ports", TWO_PORTS, To::Name(80), 8080),
     shape("second-port", TWO_PORTS, To::Name(81), 9090),
     shape("same-number", "ports: [{ port: 9090 }]", To::Name(9090), 9090),
@@ -174,7 +182,7 @@ spec:
   containers:
     - name: app
       image: $SHELL_IMAGE
-      command: [sh, -c, "for p in 6060 7070 8080 9090; do busybox mkdir /tmp/$p; echo $NAME:$p >/tmp/$p/index.html; busybox httpd -p $p -h /tmp/$p; done; trap exit TERM; sleep 86400 & wait"]
+      command: [sh, -c, "for p in 5050 6060 7070 8080 9090; do busybox mkdir /tmp/$p; echo $NAME:$p >/tmp/$p/index.html; busybox httpd -p $p -h /tmp/$p; done; trap exit TERM; sleep 86400 & wait"]
       ports: [{ name: http, containerPort: 8080 }]
     - name: exporter
       image: $SHELL_IMAGE
@@ -230,11 +238,12 @@ impl Cell<'_> {
         let spec = shape.spec.replace("$SET", set);
         let mut manifest = format!("apiVersion: v1\nkind: Service\nmetadata: {{ name: {name} }}\nspec: {{ {selector}{spec} }}\n---\n");
         if shape.name == "listed" {
-            let endpoints = Vec::from_iter(self.endpoints.iter().map(|pod| format!("{{ addresses: [{}] }}", address(pod)))).join(", ");
+            let endpoints = Vec::from_iter(self.endpoints.iter().map(|pod| format!("{{ addresses: ['{}'] }}", address(pod)))).join(", ");
+            let family = if address(self.endpoints[0]).contains(':') { "IPv6" } else { "IPv4" };
             manifest += &format!(
                 "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\n\
                  metadata: {{ name: {name}, labels: {{ kubernetes.io/service-name: {name} }} }}\n\
-                 addressType: IPv4\nports: [{{ name: a, port: 9090 }}]\nendpoints: [{endpoints}]\n---\n"
+                 addressType: {family}\nports: [{{ name: a, port: 9090 }}]\nendpoints: [{endpoints}]\n---\n"
             );
         }
         manifest
@@ -244,16 +253,20 @@ impl Cell<'_> {
         let spec = service.spec.as_ref().unwrap();
         self.addresses = match self.shape.to {
             To::Name(port) => vec![format!("{}:{port}", self.name)],
-            To::Pods(port) => self.endpoints.iter().map(|pod| format!("{}:{port}", address(pod))).collect(),
+            To::Pods(port) => self.endpoints.iter().map(|pod| socket(address(pod), port)).collect(),
+            To::LastOfPods(port) => {
+                let all = self
+                    .endpoints
+                    .iter()
+                    .map(|pod| pod.status.as_ref().unwrap().pod_ips.as_ref().unwrap());
+                all.map(|ips| socket(&ips.last().unwrap().ip, port)).collect()
+            }
             To::NodePort => {
                 let node = self.endpoints[0].status.as_ref().unwrap().host_ip.as_ref().unwrap();
-                vec![format!("{node}:{}", spec.ports.as_ref().unwrap()[0].node_port.unwrap())]
+                vec![socket(node, spec.ports.as_ref().unwrap()[0].node_port.unwrap().try_into().unwrap())]
             }
-            To::FirstIp => vec![format!("{}:80", spec.cluster_ip.as_ref().unwrap())],
-            To::LastIp => match spec.cluster_ips.iter().flatten().last().unwrap() {
-                ip if ip.contains(':') => vec![format!("[{ip}]:80")],
-                ip => vec![format!("{ip}:80")],
-            },
+            To::FirstIp => vec![socket(spec.cluster_ip.as_ref().unwrap(), 80)],
+            To::LastIp => vec![socket(spec.cluster_ips.as_ref().unwrap().last().unwrap(), 80)],
         };
     }
 
@@ -276,7 +289,7 @@ impl Cell<'_> {
         let is_mixed = !inside.is_empty() && !outside.is_empty();
         let failed = |others: Answers| others.into_iter().chain([FAILED.to_owned()]).collect();
         match (self.shape.refused, self.shape.to) {
-            _ if self.addresses[0].starts_with('[') => (failed(Answers::new()), Some("IPv6")),
+            (_, To::LastOfPods(_)) => self.as_in_kubernetes(),
             (Some(words), _) if is_strict && !inside.is_empty() => (failed(outside), Some(words)),
             (_, To::Pods(_)) if is_mixed => (self.answers(|_| true), Some("at their addresses in plain text")),
             // The event is on the Service that the alias names.
@@ -298,7 +311,7 @@ async fn compare(shop: &Namespace<'_>, client: &str, cells: &[Cell<'_>], expecte
     let check = async || {
         let calls = open.values().flat_map(|(cell, _)| {
             // Four calls for each endpoint make one that must get none show up.
-            let times = if matches!(cell.shape.to, To::Pods(_)) {
+            let times = if matches!(cell.shape.to, To::Pods(_) | To::LastOfPods(_)) {
                 2
             } else {
                 4 * cell.endpoints.len() + 4
@@ -339,7 +352,7 @@ async fn compare(shop: &Namespace<'_>, client: &str, cells: &[Cell<'_>], expecte
 /// Waits until a datagram from `client` reaches each backend. BusyBox has no UDP server, so the backend's kernel counts it as undeliverable.
 async fn udp_arrives(shop: &Namespace<'_>, client: &str) {
     for (set, backend) in [("inside", "in"), ("outside", "out")] {
-        let undelivered = shop.exec(backend, "busybox awk '/^Udp: [0-9]/ { print $3 }' /proc/net/snmp");
+        let undelivered = shop.exec(backend, "busybox awk '/^Udp: [0-9]/ { print $3 } /^Udp6NoPorts/' /proc/net/snmp*");
         let send = shop.exec(
             client,
             &format!("busybox timeout 0.3 busybox tftp -g -r x -l /dev/null udp-{set} 80; true"),
@@ -380,15 +393,7 @@ async fn each_shape_works_as_without_the_mesh_or_has_an_event() {
         cell.find_addresses(&shop.api::<Service>().get(&cell.name).await.unwrap());
     }
 
-    compare(&shop, "plain", &cells, |cell| match cell.addresses[0].starts_with('[') {
-        // A sidecar with an IPv4 address refuses IPv6 from every caller.
-        true if cell.endpoints.iter().any(|pod| pod.name_any() == "in") => (
-            cell.answers(|name| name == "out").into_iter().chain([FAILED.to_owned()]).collect(),
-            Some("IPv6"),
-        ),
-        _ => cell.as_in_kubernetes(),
-    })
-    .await;
+    compare(&shop, "plain", &cells, |cell| cell.as_in_kubernetes()).await;
     // Until a Service's MeshService has reached the client, its calls pass through to Kubernetes, and prove nothing about the mesh.
     let has_all = |listed: &[kube::api::DynamicObject]| {
         let mut of_mesh = cells

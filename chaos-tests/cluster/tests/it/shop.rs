@@ -85,3 +85,8 @@ pub fn has_sidecar(pod: &Pod) -> bool {
 pub fn address(pod: &Pod) -> &str {
     pod.status.as_ref().unwrap().pod_ip.as_ref().unwrap()
 }
+
+/// Returns an IP address and a port as a URL has them.
+pub fn socket(ip: &str, port: u16) -> String {
+    std::net::SocketAddr::new(ip.parse().unwrap(), port).to_string()
+}

@@ -339,9 +339,9 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
     };
     let request = request::Request::parse(asked.service);
     let mut trail = match found.is_pod {
- true => call.reach(&found.backend, &request),
- false => routes::follow(&call, &found.backend, &request),
- };
+        true => call.reach(&found.backend, &request),
+        false => routes::follow(&call, &found.backend, &request),
+    };
     trail.findings.insert(0, call_path::outbound(&state, &caller, &found));
     behind::of_caller(&state, asked.reports, &caller, &mut trail.findings);
     steps.extend(trail.findings);

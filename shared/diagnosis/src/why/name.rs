@@ -51,7 +51,10 @@ impl ParsedName {
             Some((authority, _)) => (None, authority),
             None => (None, rest),
         };
-        let (host, port) = rest.rsplit_once(':').filter(|_| !rest.ends_with(']') && rest.parse::<IpAddr>().is_err()).map_or((rest, None), |(host, port)| (host, Some(port)));
+        let (host, port) = rest
+            .rsplit_once(':')
+            .filter(|_| !rest.ends_with(']') && rest.parse::<IpAddr>().is_err())
+            .map_or((rest, None), |(host, port)| (host, Some(port)));
         let by_scheme = match scheme {
             "http" | "ws" => Some("80"),
             "https" | "wss" => Some("443"),
@@ -78,18 +81,33 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
         return (
             Some(Found {
                 backend,
-                is_hostname: false, is_pod: false,
+                is_hostname: false,
+                is_pod: false,
             }),
             Finding::ok(Step::Name, message),
         );
     }
     let written = ParsedName::parse(text);
     let in_cluster = in_cluster(state, caller, &written);
-    let has_port = |service: &Destination| service.ports().iter().any(|port| written.port.as_ref().is_none_or(|wanted| *wanted == port.port.to_string() || *wanted == port.name));
+    let has_port = |service: &Destination| {
+        service.ports().iter().any(|port| {
+            written
+                .port
+                .as_ref()
+                .is_none_or(|wanted| *wanted == port.port.to_string() || *wanted == port.name)
+        })
+    };
     if let (false, Ok(address)) = (in_cluster.is_some_and(has_port), written.host.parse())
         && let Some((backend, finding)) = super::pod::find(state, caller, address, written.port.as_deref())
     {
-        return (backend.map(|backend| Found { backend, is_hostname: false, is_pod: true }), finding);
+        return (
+            backend.map(|backend| Found {
+                backend,
+                is_hostname: false,
+                is_pod: true,
+            }),
+            finding,
+        );
     }
     if let (None, Ok(address)) = (in_cluster, written.host.replace("localhost", "127.0.0.1").parse::<IpAddr>()) {
         return by_address(state, caller, address, written.port.as_deref());
@@ -131,7 +149,14 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
         message += &format!("; it has {}, add `:PORT` to ask for another one", numbers(destination));
     }
     let backend = Backend { destination, port };
-    (Some(Found { backend, is_hostname, is_pod: false }), Finding::ok(Step::Name, message))
+    (
+        Some(Found {
+            backend,
+            is_hostname,
+            is_pod: false,
+        }),
+        Finding::ok(Step::Name, message),
+    )
 }
 
 fn is_pod(proxy: &Parsed<Dataplane>) -> bool {
@@ -230,7 +255,8 @@ fn by_address<'a>(
     let message = format!("Outbound {} of {name} is {}", outbound.port, title(state, backend.destination));
     let found = Found {
         backend,
-        is_hostname: false, is_pod: false,
+        is_hostname: false,
+        is_pod: false,
     };
     (Some(found), Finding::ok(Step::Name, message))
 }

@@ -46,7 +46,10 @@ impl Fake {
         };
         let error = self.host.install(&config, Some(Path::new("/usr/bin/dataplane"))).unwrap_err();
         let calls = std::fs::read_to_string(self.dir.path().join("calls")).unwrap_or_default();
-        let calls = calls.lines().filter_map(|line| line.strip_prefix("ip ")).filter(|call| !call.ends_with("show"));
+        let calls = calls
+            .lines()
+            .filter_map(|line| line.strip_prefix("ip "))
+            .filter(|call| !call.ends_with("show"));
         let root = self.dir.path().join("root/etc");
         let files = ["ursa/redirect.yaml", "systemd/system/ursa-redirect.service"].map(|file| root.join(file).exists());
         assert_eq!(files, [false, false], "files are left");

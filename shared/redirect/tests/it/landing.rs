@@ -200,7 +200,9 @@ fn without_fib_a_later_address_is_no_way_around_the_sidecar() {
     lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8080");
     assert!(lab.vm("nft list set inet ursa own4").contains("198.18.0.10"));
     lab.vm("ip addr add 198.18.0.11/24 dev eth0; ip addr add 198.18.0.12/24 dev eth0; ip addr add fd18::11/64 dev eth0 nodad");
-    lab.vm("nft 'table ip docker { chain published { type nat hook prerouting priority -100; ip daddr 198.18.0.12 dnat to 198.18.1.2; }; }'");
+    lab.vm(
+        "nft 'table ip docker { chain published { type nat hook prerouting priority -100; ip daddr 198.18.0.12 dnat to 198.18.1.2; }; }'",
+    );
     check(
         &lab,
         &[
@@ -219,7 +221,17 @@ fn without_fib_a_later_address_is_no_way_around_the_sidecar() {
 /// Source of the expressions that `nf_tables` itself has: Linux, `nft_basic_types` in `net/netfilter/nf_tables_core.c`.
 #[test]
 fn the_rules_need_only_the_modules_that_the_manual_lists() {
-    const BASIC: [&str; 9] = ["immediate", "cmp", "lookup", "bitwise", "byteorder", "payload", "dynset", "range", "meta"];
+    const BASIC: [&str; 9] = [
+        "immediate",
+        "cmp",
+        "lookup",
+        "bitwise",
+        "byteorder",
+        "payload",
+        "dynset",
+        "range",
+        "meta",
+    ];
     let Some(lab) = Lab::without_fib() else {
         return;
     };
@@ -230,7 +242,10 @@ fn the_rules_need_only_the_modules_that_the_manual_lists() {
     needed.extend(["nf_tables", "nft_chain_nat"].map(String::from));
     assert_eq!(needed, BTreeSet::from_iter(MODULES.split(' ').map(String::from)));
     let manual = include_str!("../../../../docs/reference/transparent-proxy.md");
-    assert!(manual.contains(&format!("| `{}` | ", MODULES.replace(' ', "`, `"))), "the manual must list {MODULES}");
+    assert!(
+        manual.contains(&format!("| `{}` | ", MODULES.replace(' ', "`, `"))),
+        "the manual must list {MODULES}"
+    );
 }
 
 #[test]

@@ -74,7 +74,12 @@ fn is_set(key: &str) -> Predicate {
         default_value: Some(FractionalPercent::default()),
         runtime_key: key.into(),
     });
-    custom("port", pack_any(DestinationPortInput {}), "runtime", pack_any(RuntimeFraction { runtime_fraction, seed: 0 }))
+    custom(
+        "port",
+        pack_any(DestinationPortInput {}),
+        "runtime",
+        pack_any(RuntimeFraction { runtime_fraction, seed: 0 }),
+    )
 }
 
 fn conditions(traffic: &Traffic) -> Vec<Predicate> {

@@ -298,11 +298,7 @@ pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
             .logs
             .iter()
             .map(log)
-            .chain(
-                http.counted_as
-                    .iter()
-                    .flat_map(outcomes::of_requests),
-            )
+            .chain(http.counted_as.iter().flat_map(outcomes::of_requests))
             .chain(http.counted_as.as_ref().and_then(|counting| call_log::of_calls(counting, true)))
             .collect(),
         tracing: http.tracing.as_ref().map(tracing),
@@ -413,11 +409,7 @@ pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
             .logs
             .iter()
             .map(log)
-            .chain(
-                tcp.counted_as
-                    .iter()
-                    .flat_map(outcomes::of_connections),
-            )
+            .chain(tcp.counted_as.iter().flat_map(outcomes::of_connections))
             .chain(tcp.counted_as.as_ref().and_then(|counting| call_log::of_calls(counting, false)))
             .chain(handshake::denials(tcp))
             .collect(),

@@ -275,7 +275,9 @@ fn make(proxy: &Builder<'_>) -> Part {
         ..*proxy
     };
     for (kri, backend) in callable(builder.dataplane, builder.destinations) {
-        listen(&mut builder, &kri, &backend, Source::HandedOver, |ip| !yields(proxy.mesh, ip, &backend));
+        listen(&mut builder, &kri, &backend, Source::HandedOver, |ip| {
+            !yields(proxy.mesh, ip, &backend)
+        });
     }
     if let Some(tracer) = &builder.tracer {
         tracer.trace(&mut builder.plan);

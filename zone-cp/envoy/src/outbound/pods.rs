@@ -41,7 +41,9 @@ use crate::{
 
 /// Builds the outbounds to the Pods whose addresses the proxy has called. Call it after all other listeners are built.
 pub(super) fn build(builder: &mut Builder<'_>) {
-    let Some(demand) = builder.demand.filter(|demand| demand.calls_pods) else { return };
+    let Some(demand) = builder.demand.filter(|demand| demand.calls_pods) else {
+        return;
+    };
     let (mesh, own) = (builder.mesh, builder.dataplane);
     let proxying = own.spec.networking.transparent_proxying.as_ref();
     let listed = match proxying.is_some_and(|proxying| proxying.reachable_backends.is_some()) {
@@ -51,19 +53,32 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     let may_call = |to: &Backend<'_>| listed.as_ref().is_none_or(|listed| listed.contains_key(&to.kri()));
     // Envoy never asks for a Pod that it has got through a headless Service.
     let of_headless = builder.plan.chosen.iter().flat_map(|chosen| &chosen.pods);
-    let addresses = demand.asked.iter().chain(of_headless).filter(|ip| ip.is_ipv4() || builder.redirected.ipv6);
+    let addresses = demand
+        .asked
+        .iter()
+        .chain(of_headless)
+        .filter(|ip| ip.is_ipv4() || builder.redirected.ipv6);
     let addresses: BTreeSet<IpAddr> = addresses.copied().collect();
     for ip in addresses {
         builder.reads.add(&Topic::Pod(ip));
-        let Some(pod) = mesh.pods.at(ip).filter(|pod| pod.resource.key != own.resource.key) else { continue };
+        let Some(pod) = mesh.pods.at(ip).filter(|pod| pod.resource.key != own.resource.key) else {
+            continue;
+        };
         let (services, ids) = (services(mesh, pod), tls::ids_of(mesh, pod));
         services.iter().for_each(|service| builder.reads.destination(service.resource()));
         let inbounds = pod.spec.networking.inbound.iter();
         for inbound in inbounds.filter(|inbound| inbound.port != NO_SERVICE_PORT && !excludes_port(&pod.resource, inbound.port)) {
-            let Some(port) = u16::try_from(inbound.port).ok().filter(|port| !is_served(builder, ip, *port)) else { continue };
-            let all = services.iter().flat_map(|destination| destination.ports().iter().map(move |port| Backend { destination, port }));
+            let Some(port) = u16::try_from(inbound.port).ok().filter(|port| !is_served(builder, ip, *port)) else {
+                continue;
+            };
+            let all = services
+                .iter()
+                .flat_map(|destination| destination.ports().iter().map(move |port| Backend { destination, port }));
             let own_port = port_of(inbound);
-            let unlisted = services.first().filter(|_| listed.is_none()).map(|destination| Backend { destination, port: &own_port });
+            let unlisted = services.first().filter(|_| listed.is_none()).map(|destination| Backend {
+                destination,
+                port: &own_port,
+            });
             if let Some(to) = all.filter(|to| serves_port(inbound, &to.port.target())).find(may_call).or(unlisted) {
                 build_port(builder, &to, Socket { ip, port }, &ids);
             }
@@ -82,7 +97,11 @@ fn is_served(builder: &Builder<'_>, ip: IpAddr, port: u16) -> bool {
 fn services(mesh: &MeshWorld, pod: &Parsed<Dataplane>) -> Vec<Destination> {
     let stored = mesh.selection.services_of(pod).filter_map(|name| mesh.services.get(name));
     let whole = stored.filter(|service| service.resource.label(HEADLESS) != Some("true"));
-    let mut all = Vec::from_iter(whole.filter_map(|service| mesh.destinations.get(&ursa_model::Kri::of(&service.resource)?)).cloned());
+    let mut all = Vec::from_iter(
+        whole
+            .filter_map(|service| mesh.destinations.get(&ursa_model::Kri::of(&service.resource)?))
+            .cloned(),
+    );
     // Kubernetes stores ages in seconds.
     all.sort_by_cached_key(|service| (service.resource().created.0 / 1000, service.kri()));
     if all.is_empty()
@@ -90,7 +109,7 @@ fn services(mesh: &MeshWorld, pod: &Parsed<Dataplane>) -> Vec<Destination> {
     {
         let mut labels = pod.resource.labels.clone();
         labels.retain(|key, _| key == labels::ZONE || key == labels::K8S_NAMESPACE);
-        labels.insert(labels::DISPLAY_NAME.to_owned(), pod.resource.workload().to_owned());
+        labels.insert(labels::DISPLAY_NAME.to_owned(), pod.resource.reported_workload().to_owned());
         let resource = Arc::new(Resource::unstored(key, labels, serde_json::Value::Null));
         let spec = MeshService::default();
         all.push(Destination::Service(Arc::new(Parsed { resource, spec }), None));
@@ -113,7 +132,10 @@ fn build_port(builder: &mut Builder<'_>, to: &Backend<'_>, socket: Socket, ids: 
     // The routes are named by the address, so that an open connection follows them when the Pod's service changes.
     let (kri, name) = (to.kri(), format!("{}{socket}", names::POD));
     let called = kri.to_string();
-    let targets = vec![Target { cluster: add_cluster(builder, to, &called, ids), weight: 1 }];
+    let targets = vec![Target {
+        cluster: add_cluster(builder, to, &called, ids),
+        weight: 1,
+    }];
     let mut handler = if to.port.is_http_like() {
         let routes = routes(builder, to, targets);
         builder.plan.routes.insert(name.clone(), routes);
@@ -124,7 +146,10 @@ fn build_port(builder: &mut Builder<'_>, to: &Backend<'_>, socket: Socket, ids: 
             ..HttpManager::new(&called)
         })
     } else {
-        Handler::Tcp(TcpProxy { targets, ..TcpProxy::to(&called) })
+        Handler::Tcp(TcpProxy {
+            targets,
+            ..TcpProxy::to(&called)
+        })
     };
     policy::outbound(builder.matched, &kri, &mut handler);
     let mut listener = listener(builder, &called, socket, Source::HandedOver, handler);
@@ -149,7 +174,10 @@ fn routes(builder: &Builder<'_>, to: &Backend<'_>, targets: Vec<Target>) -> Rout
         permissions: None,
         filters: Vec::new(),
     };
-    RouteConfig { routes: vec![route], ..RouteConfig::default() }
+    RouteConfig {
+        routes: vec![route],
+        ..RouteConfig::default()
+    }
 }
 
 /// Adds the cluster for the Pods behind a port, and makes it accept `ids`. Returns its name.

@@ -13,7 +13,13 @@ use crate::{
 };
 
 /// Builds the listeners for one port of a destination, at those of its addresses that `is_wanted` accepts. Returns whether it accepts any.
-pub(super) fn listen(builder: &mut Builder<'_>, kri: &Kri, backend: &Backend<'_>, source: Source, is_wanted: impl Fn(IpAddr) -> bool) -> bool {
+pub(super) fn listen(
+    builder: &mut Builder<'_>,
+    kri: &Kri,
+    backend: &Backend<'_>,
+    source: Source,
+    is_wanted: impl Fn(IpAddr) -> bool,
+) -> bool {
     let (directory, Ok(port)) = (&builder.mesh.directory, u16::try_from(backend.port.port)) else {
         return false;
     };
@@ -88,7 +94,9 @@ pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc
         let earlier_clusters = builder.eds_clusters.len();
         for port in destination.ports() {
             let backend = Backend { destination, port };
-            listen(builder, kri, &backend, Source::HandedOver, |ip| !own.contains(&ip) && !yields(mesh, ip, &backend));
+            listen(builder, kri, &backend, Source::HandedOver, |ip| {
+                !own.contains(&ip) && !yields(mesh, ip, &backend)
+            });
         }
         let clusters = builder.eds_clusters.iter().skip(earlier_clusters);
         service.counted_as.extend(clusters.map(|cluster| cluster.name.clone()));
@@ -102,5 +110,7 @@ pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc
 /// there, because the proxy's inbounds already do.
 pub(crate) fn own_addresses(builder: &mut Builder<'_>) -> Vec<IpAddr> {
     pods::addresses(builder.dataplane).for_each(|own| builder.reads.add(&Topic::Address(own)));
-    pods::addresses(builder.dataplane).filter(|own| builder.mesh.directory.at(*own).is_some()).collect()
+    pods::addresses(builder.dataplane)
+        .filter(|own| builder.mesh.directory.at(*own).is_some())
+        .collect()
 }

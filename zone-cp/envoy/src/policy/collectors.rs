@@ -101,7 +101,10 @@ impl Collector {
         if !is_only_in_mesh {
             builder.reads.add(&Topic::CustomNames);
         }
-        if let Some(address) = virtual_ip.or_else(|| mesh.directory.resolve(&host).map(Into::into)).filter(|_| !self.is_tls) {
+        if let Some(address) = virtual_ip
+            .or_else(|| mesh.directory.resolve(&host).map(Into::into))
+            .filter(|_| !self.is_tls)
+        {
             builder.reads.add(&Topic::Address(address));
             for destination in mesh.directory.all_at(address).filter_map(|kri| mesh.destinations.get(kri)) {
                 builder.reads.destination(destination.resource());

@@ -42,9 +42,17 @@ pub(crate) fn takes_plain_text(matched: &Matched, proxy: &Parsed<Dataplane>, sec
     if let Some(own) = section.and_then(mode) {
         return own == Mode::Permissive;
     }
-    let ignored = proxy.spec.networking.inbound.iter().filter(|inbound| inbound.is_ignored() && is_pod(&proxy.resource));
+    let ignored = proxy
+        .spec
+        .networking
+        .inbound
+        .iter()
+        .filter(|inbound| inbound.is_ignored() && is_pod(&proxy.resource));
     let ignored = Vec::from_iter(ignored.map(|inbound| inbound.section()));
-    matched.inbound.keys().all(|section| ignored.contains(section) || mode(section) == Some(Mode::Permissive))
+    matched
+        .inbound
+        .keys()
+        .all(|section| ignored.contains(section) || mode(section) == Some(Mode::Permissive))
 }
 
 impl TlsTerms {

@@ -131,7 +131,11 @@ impl Tracer {
         for (name, listener) in &mut plan.listeners {
             for chain in &mut listener.chains {
                 if let Handler::Http(http) = &mut chain.handler {
-                    let name = if name.starts_with(crate::names::POD) { &http.stat_prefix } else { name };
+                    let name = if name.starts_with(crate::names::POD) {
+                        &http.stat_prefix
+                    } else {
+                        name
+                    };
                     http.tracing = Some(self.tracing(listener.direction, name));
                 }
             }

@@ -64,14 +64,19 @@ fn is_excluded(excluded: &[String], port: u32) -> bool {
 
 /// Whether a MeshMetric makes sidecars serve metrics at this port themselves. Pods declare such a port for Prometheus.
 fn is_of_mesh_metric(view: &View, mesh: &str, port: u32) -> bool {
-    let policies = view.list_in(Kind::MeshMetric, mesh).filter_map(|policy| policy.spec::<MeshMetric>().ok());
+    let policies = view
+        .list_in(Kind::MeshMetric, mesh)
+        .filter_map(|policy| policy.spec::<MeshMetric>().ok());
     let mut backends = policies.flat_map(|policy| policy.default.backends.unwrap_or_default());
     backends.any(|backend| backend.prometheus.is_some_and(|prometheus| prometheus.port == port))
 }
 
 /// Adds an inbound for each other port that the Pod declares. Callers reach it only at the Pod's own address.
 fn add_unlisted(pod: &Pod, excluded: &[String], view: &View, inbounds: &mut Vec<Inbound>) {
-    let scraped = pod.annotations().get(SCRAPED_PORT).and_then(|port| port.parse::<std::num::NonZeroU16>().ok());
+    let scraped = pod
+        .annotations()
+        .get(SCRAPED_PORT)
+        .and_then(|port| port.parse::<std::num::NonZeroU16>().ok());
     let all = declared(pod).map(|port| (port.container_port.unsigned_abs(), port.name.clone()));
     let limit = inbounds.len() + MAX_UNLISTED;
     for (port, name) in all.chain(scraped.map(|port| (u32::from(port.get()), None))) {
@@ -118,7 +123,12 @@ pub(super) fn of_pod(pod: &Pod, inbounds: &Inbounds, mut labels: Labels, view: &
     labels.extend(second.map(|second| (SECOND_ADDRESS.to_owned(), address_value(second))));
     let mut redirection = TransparentProxying {
         redirect_port_outbound: OUTBOUND,
-        ip_family_mode: if address.contains(':') || second.is_some() { "DualStack" } else { "IPv4" }.to_owned(),
+        ip_family_mode: if address.contains(':') || second.is_some() {
+            "DualStack"
+        } else {
+            "IPv4"
+        }
+        .to_owned(),
         reachable_backends: listed.and_then(|text| reachable::parse(text).ok().or_else(last_valid)),
         ..TransparentProxying::default()
     };

@@ -338,18 +338,27 @@ fn a_service_is_told_of_each_field_that_works_differently() {
 #[test]
 fn a_pod_takes_calls_at_both_addresses_and_at_the_ports_that_it_declares() {
     let mut zone = Zone::new(vec![service()]);
-    zone.write(Kind::MeshMetric, json!({"default": {"backends": [{"type": "Prometheus", "prometheus": {}}]}}));
+    zone.write(
+        Kind::MeshMetric,
+        json!({"default": {"backends": [{"type": "Prometheus", "prometheus": {}}]}}),
+    );
     let mut dataplane = |flags: Value| {
         let mut both = json!(pod("web-1", true));
         both["status"]["podIPs"] = json!([{"ip": "10.0.0.7"}, {"ip": "fd00::"}]);
         both["metadata"]["annotations"]["prometheus.io/port"] = "9200".into();
         let ports = json!([{"name": "http", "containerPort": 9100}, {"containerPort": 5670}, {"containerPort": 53, "protocol": "UDP"}]);
-        both["spec"]["initContainers"] = json!([{"name": inject::INIT, "args": flags}, {"name": "exporter", "restartPolicy": "Always", "ports": ports}]);
+        both["spec"]["initContainers"] =
+            json!([{"name": inject::INIT, "args": flags}, {"name": "exporter", "restartPolicy": "Always", "ports": ports}]);
         zone.with(&[&serde_json::from_value(both).unwrap()]);
         let stored = zone.get(Kind::Dataplane, "web-1").unwrap();
         let networking = stored.spec::<Dataplane>().unwrap().networking;
         let ignored = Vec::from_iter(networking.inbound.iter().filter(|one| one.is_ignored()).map(|one| one.section()));
-        json!([second_address(stored), networking.transparent_proxying.unwrap().ip_family_mode, ignored, excludes_port(stored, 8080)])
+        json!([
+            second_address(stored),
+            networking.transparent_proxying.unwrap().ip_family_mode,
+            ignored,
+            excludes_port(stored, 8080)
+        ])
     };
     assert_eq!(dataplane(json!([])), json!(["fd00::", "DualStack", ["9100", "9200"], false]));
     let flags = json!(["--ip-family-mode=ipv4", "--exclude-inbound-ports=8080, 9000-9100"]);

@@ -132,7 +132,12 @@ impl Task {
     fn follow_store(&mut self, view: &View, since: u64) {
         let changes = || view.changes_since(since).into_iter().flatten().flat_map(|changes| &changes.changes);
         // Pods may have been waiting for their Mesh. The other kinds decide which Pods without a sidecar and which ports get calls.
-        if changes().any(|change| matches!(change.key.kind(), Kind::Mesh | Kind::MeshTLS | Kind::MeshIdentity | Kind::MeshMetric)) {
+        if changes().any(|change| {
+            matches!(
+                change.key.kind(),
+                Kind::Mesh | Kind::MeshTLS | Kind::MeshIdentity | Kind::MeshMetric
+            )
+        }) {
             self.stale.extend(self.in_mesh.iter().cloned());
         }
         // Somebody may have changed a generated resource.
@@ -147,7 +152,8 @@ impl Task {
         for namespace in std::mem::take(&mut self.unchecked) {
             self.checks.note_pods(&namespace, of_namespace(&self.cluster.pods, &namespace));
             let services = of_namespace(&self.cluster.services, &namespace);
-            self.checks.note_addresses(&namespace, of_namespace(&self.cluster.pods, &namespace), services);
+            self.checks
+                .note_addresses(&namespace, of_namespace(&self.cluster.pods, &namespace), services);
             self.restarts.note_pods(&namespace, of_namespace(&self.cluster.pods, &namespace));
         }
         self.restarts.note_complete();

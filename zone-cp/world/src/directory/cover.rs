@@ -35,7 +35,10 @@ fn cover(addresses: &[IpAddr], widest: u32) -> Vec<Range> {
     let groups = addresses.chunk_by(|a, b| addresses.len() > MAX_LISTED && Range::around(*a, widest).contains(*b));
     let range = |group: &[IpAddr]| {
         let (first, last) = (*group.first()?, *group.last()?);
-        (widest..=128).rev().map(|bits| Range::around(first, bits)).find(|range| range.contains(last))
+        (widest..=128)
+            .rev()
+            .map(|bits| Range::around(first, bits))
+            .find(|range| range.contains(last))
     };
     groups.filter_map(range).collect()
 }
@@ -47,8 +50,12 @@ mod tests {
     #[test]
     fn few_cluster_ips_are_listed_and_many_are_covered() {
         let covered = |addresses: Vec<IpAddr>, widest| Vec::from_iter(cover(&addresses, widest).into_iter().map(String::from));
-        let from = |first: [u8; 4], count: u32| (0..count).map(move |step| IpAddr::from((u32::from_be_bytes(first) + 7 * step).to_be_bytes()));
-        assert_eq!(covered(from([10, 96, 0, 10], 2).collect(), WIDEST), ["10.96.0.10/32", "10.96.0.17/32"]);
+        let from =
+            |first: [u8; 4], count: u32| (0..count).map(move |step| IpAddr::from((u32::from_be_bytes(first) + 7 * step).to_be_bytes()));
+        assert_eq!(
+            covered(from([10, 96, 0, 10], 2).collect(), WIDEST),
+            ["10.96.0.10/32", "10.96.0.17/32"]
+        );
         let many = from([10, 96, 0, 10], 300).chain(from([172, 20, 1, 9], 1));
         assert_eq!(covered(many.collect(), WIDEST), ["10.96.0.0/20", "172.20.1.9/32"]);
         let many = (0..300_u16).map(|last| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, last]));

@@ -28,10 +28,10 @@ use crate::{
     authority::{Authority, AuthorityInputs, ResolvedAuthority},
     changes::{Changes, Topic},
     directory::{Directory, Generators},
-    pods::Pods,
-    ranges::Range,
     drains::Drains,
     external_sources::{ExternalData, IdTokens, KeySets},
+    pods::Pods,
+    ranges::Range,
     trusted::Trusted,
 };
 

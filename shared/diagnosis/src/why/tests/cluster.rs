@@ -76,10 +76,19 @@ fn a_service_outside_of_the_mesh_is_not_taken_for_its_namesake_in_another_namesp
 #[test]
 fn a_pod_is_found_by_either_address() {
     let mut mesh = cluster(&[("kuma.io/display-name", "web")], json!({}));
-    let of_pod = [SHOP, ("app", "web"), ("kuma.io/managed-by", "k8s-controller"), ("ursa.io/second-address", "fd00-0-0-0-0-0-0-7")];
+    let of_pod = [
+        SHOP,
+        ("app", "web"),
+        ("kuma.io/managed-by", "k8s-controller"),
+        ("ursa.io/second-address", "fd00-0-0-0-0-0-0-7"),
+    ];
     let networking = json!({"address": "10.0.0.7", "inbound": [{"port": 80}, {"port": 9100, "state": "Ignored"}]});
     mesh.proxy("web-1", labels("east", &of_pod), networking);
-    for (address, words) in [("10.0.0.7:80", "of service web"), ("[fd00::7]:9100", "as TCP"), ("10.0.0.7:81", "plain text")] {
+    for (address, words) in [
+        ("10.0.0.7:80", "of service web"),
+        ("[fd00::7]:9100", "as TCP"),
+        ("10.0.0.7:81", "plain text"),
+    ] {
         let explanation = mesh.why("client", address);
         assert!(step(&explanation, Step::Name).message.contains(words), "{:?}", explanation.steps);
     }

@@ -60,7 +60,11 @@ fn address(cluster: &str) -> Option<IpAddr> {
 impl OnDemand {
     /// Returns the state for an Envoy that loads services, Pods or both on demand, and `None` for any other.
     pub(super) fn new(loads_services: bool, calls_pods: bool) -> Option<Self> {
-        let demand = Demand { has_all: !loads_services, calls_pods, ..Demand::default() };
+        let demand = Demand {
+            has_all: !loads_services,
+            calls_pods,
+            ..Demand::default()
+        };
         (loads_services || calls_pods).then(|| Self { demand, ..Self::default() })
     }
 

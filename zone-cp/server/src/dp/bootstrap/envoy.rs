@@ -308,7 +308,11 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
         && request.features.iter().any(|feature| feature == on_demand::PODS_FEATURE);
     add_switches(
         &mut config,
-        [(metadata::ON_DEMAND, is_on_demand), (metadata::CALL_LOG, has_call_log), (metadata::CALLS_PODS, calls_pods)],
+        [
+            (metadata::ON_DEMAND, is_on_demand),
+            (metadata::CALL_LOG, has_call_log),
+            (metadata::CALLS_PODS, calls_pods),
+        ],
     );
     match hds {
         Some(stream) => {

@@ -53,7 +53,8 @@ impl MeshWorld {
         after: Option<&Arc<Resource>>,
         changes: &mut Changes,
     ) -> BTreeSet<String> {
-        let addresses = |mesh: &Self| [before, after].map(|resource| Some(Vec::from_iter(mesh.directory.addresses_of(&Kri::of(resource?)?))));
+        let addresses =
+            |mesh: &Self| [before, after].map(|resource| Some(Vec::from_iter(mesh.directory.addresses_of(&Kri::of(resource?)?))));
         let earlier = addresses(self);
         let others = self.directory.change(before.map(Arc::as_ref), after.map(Arc::as_ref));
         // Two services may share a KRI and so an address. Release the address only when no service has the KRI.
@@ -65,7 +66,9 @@ impl MeshWorld {
         }
         let now = addresses(self);
         if now != earlier {
-            changes.topics.extend(earlier.into_iter().chain(now).flatten().flatten().map(Topic::Address));
+            changes
+                .topics
+                .extend(earlier.into_iter().chain(now).flatten().flatten().map(Topic::Address));
         }
         others
     }
@@ -134,7 +137,9 @@ impl MeshWorld {
                 (Some(before), Some(after)) if differs_at_most_in_state(before, after) => self.follow_state(before, after, changes),
                 _ => {
                     for proxies in earlier.into_iter().chain(behind(self)) {
-                        changes.topics.extend(proxies.iter().flat_map(|proxy| pods::called_at(proxy)).map(Topic::Pod));
+                        changes
+                            .topics
+                            .extend(proxies.iter().flat_map(|proxy| pods::called_at(proxy)).map(Topic::Pod));
                     }
                     let mut names = self.destinations.change(before.as_ref(), after.as_ref());
                     names.extend(self.update_directory(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource), changes));

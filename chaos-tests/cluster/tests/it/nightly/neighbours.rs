@@ -1,0 +1,128 @@
+//! A real Traefik and a real Prometheus call Pods at their addresses, as `docs/guides/keep-ingress-and-prometheus.md` says.
+//!
+//! Their manifests are in `chaos-tests/cluster/neighbours`. They mount the programs `TRAEFIK_BIN` and `PROMETHEUS_BIN` from the node.
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+use ursa_test_kit::cluster::{Cluster, Command, Mesh, Namespace, setting};
+
+use crate::shop::{self, CLIENT, address, response, socket};
+
+fn manifest(name: &str) -> String {
+    let text = std::fs::read_to_string(format!("{}/chaos-tests/cluster/neighbours/{name}.yaml", setting("REPOSITORY", "."))).unwrap();
+    text.replace("$TRAEFIK_BIN", &setting("TRAEFIK_BIN", "/usr/bin/traefik"))
+        .replace("$PROMETHEUS_BIN", &setting("PROMETHEUS_BIN", "/usr/bin/prometheus"))
+}
+
+/// Starts Traefik in `kube-system`, with an Ingress from its port 8000 to the Service `web` of `shop`. It ends with that namespace.
+pub async fn start_traefik(shop: &Namespace<'_>) -> Pod {
+    let owner = shop.kubectl("get namespace $NAMESPACE -o jsonpath={.metadata.uid}").run().await;
+    let objects = shop.expand(&manifest("traefik")).replace("$OWNER", owner.trim());
+    // To validate a List, kubectl would download all schemas of the cluster.
+    Command::new("kubectl apply --validate=false -f -").stdin(objects).run().await;
+    let pod = shop.expand("-n kube-system pod/traefik-$NAMESPACE");
+    Command::new("kubectl wait --for=condition=Ready --timeout=5s")
+        .args(&pod)
+        .prints("condition met")
+        .await;
+    serde_json::from_str(&Command::new("kubectl get -o json").args(&pod).run().await).unwrap()
+}
+
+/// Permits one ServiceAccount to call the Pods of `shop`.
+async fn permit(shop: &Namespace<'_>, account: &str) {
+    shop.apply(&manifest("permission").replace("$ACCOUNT", account)).run().await;
+}
+
+async fn expect_counted(cluster: &Cluster, mesh: &Mesh<'_>, from: &str, to: &str) {
+    let is_counted = |traffic: &Value| {
+        let mut edges = traffic["edges"].as_array().into_iter().flatten();
+        edges.any(|edge| edge["from"].to_string().contains(from) && edge["to"].to_string().contains(to) && edge["calls"].as_u64() > Some(0))
+    };
+    let path = format!("/traffic?window=1h&mesh={}", mesh.name);
+    cluster.zone().await.wait_for(&path, "the calls are counted", is_counted).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster: make test-kubernetes"]
+async fn traefik_needs_only_a_sidecar_and_a_permission() {
+    let cluster = Cluster::shared().await;
+    let mesh = cluster.mesh("traefik").await;
+    let all = json!({"type": "Mesh", "name": mesh.name, "labels": {"ursa.io/destinations": "all"}});
+    cluster.global().await.put(&mesh.path(""), &all).await;
+    mesh.enable_identities().await;
+    let shop = mesh.namespace("traefik").await;
+    let browser = CLIENT.replace("app: client", "kuma.io/sidecar-injection: disabled");
+    shop.apply(&format!("{}---{browser}", shop::web(2))).run().await;
+    let url = format!("http://{}/", socket(address(&start_traefik(&shop).await), 8000));
+    shop.rolled_out("web").await;
+    response(&shop, &url).prints("HTTP/1.1 403").await;
+
+    permit(&shop, "kube-system/sa/traefik-$NAMESPACE").await;
+    let twenty = format!("for i in $(busybox seq 20); do wget -q -O- {url} || exit; done");
+    shop.exec("client", &twenty).prints(&"hello\n".repeat(20)).await;
+    let calls = shop.keep_calling("client", &url).await;
+    shop.kubectl("rollout restart deployment/web").run().await;
+    shop.rolled_out("web").await;
+    calls.assert_none_failed().await;
+    expect_counted(&cluster, &mesh, "traefik", "web").await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster: make test-kubernetes"]
+async fn prometheus_scrapes_each_pod_itself() {
+    let cluster = Cluster::shared().await;
+    let mesh = cluster.mesh("scrape").await;
+    mesh.enable_identities().await;
+    let shop = mesh.namespace("scrape").await;
+    shop.apply(&manifest("prometheus")).args("--validate=false").run().await;
+    shop.ready("prometheus").await;
+    let count = |query: &str| {
+        shop.exec(
+            "prometheus",
+            &format!("wget -q -O- 'http://127.0.0.1:9090/api/v1/query?query=count({query})'"),
+        )
+    };
+    // Only the Pod without a sidecar and the excluded port need no permission.
+    count("up==1").prints(r#","2"]"#).await;
+    count("up==0").prints(r#","3"]"#).await;
+    permit(&shop, "$NAMESPACE/sa/prometheus").await;
+    count("up==1").prints(r#","5"]"#).await;
+    for pod in ["ready", "unready", "unlisted"] {
+        count(&format!("who%7Bpod=%22{pod}%22,says=%22{pod}%22%7D"))
+            .prints(r#","1"]"#)
+            .await;
+    }
+    expect_counted(&cluster, &mesh, "prometheus", "unlisted").await;
+}
+
+mod disruptive {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs a cluster: make test-kubernetes"]
+    async fn a_called_pod_and_every_server_outside_answer_without_the_zone() {
+        let cluster = Cluster::exclusive().await;
+        let shop = shop::secure_mesh(&cluster, "outage").await.namespace("outage").await;
+        let outside = cluster.namespace("outside").await;
+        outside.apply(&shop::web(1)).run().await;
+        let (pods, others) = (shop::start(&shop, 2).await, outside.rolled_out("web").await);
+        let call = |pod: &Pod| shop.exec("client", &format!("wget -q -O- http://{}/", socket(address(pod), 8080)));
+        assert_eq!(call(&pods[0]).run().await.trim(), "hello");
+
+        let (system, zone) = (
+            cluster.system(),
+            format!("deployment/{}-zone-cp", crate::installation::zone_release(&cluster).await),
+        );
+        let replicas = system.kubectl(&format!("get {zone} -o jsonpath={{.spec.replicas}}")).run().await;
+        system.kubectl(&format!("scale {zone} --replicas=0")).run().await;
+        system
+            .kubectl("wait --for=delete pod -l app.kubernetes.io/component=control-plane --timeout=2m")
+            .run()
+            .await;
+        call(&others[0]).prints("hello").await;
+        assert_eq!(call(&pods[0]).run().await.trim(), "hello");
+        system.kubectl(&format!("scale {zone} --replicas={replicas}")).run().await;
+        cluster.zone_serves().await;
+        call(&pods[1]).prints("hello").await;
+        assert_eq!(call(&pods[0]).run().await.trim(), "hello");
+    }
+}

@@ -1,0 +1,165 @@
+//! Tests the configuration for calls to the addresses of Pods, in both IP families. `chaos-tests/cluster` makes such calls.
+
+use ursa_model::service_labels::{EXCLUDED_PORT, SECOND_ADDRESS};
+use ursa_zone_world::demand::MAX_POD_LOOKUPS;
+
+use super::*;
+
+/// Stores a Pod at 10.244.0.`host` and fd00::`host`. A Service may lead to its ports 8080 and 8081, and the latter bypasses the sidecar.
+fn put_pod(zone: &mut Zone, name: &str, host: u8, reachable: Value) {
+    let labels = label_map([
+        (labels::DISPLAY_NAME, name),
+        (labels::ORIGIN, "zone"),
+        (labels::ZONE, "east"),
+        (labels::MANAGED_BY, labels::K8S_CONTROLLER),
+        (labels::WORKLOAD, name.split('-').next().unwrap()),
+        (SECOND_ADDRESS, &format!("fd00-0-0-0-0-0-0-{host}")),
+        (&format!("{EXCLUDED_PORT}8081"), "true"),
+    ]);
+    let mut proxying = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001, "ipFamilyMode": "DualStack"});
+    if !reachable.is_null() {
+        proxying["reachableBackends"] = json!({"refs": reachable});
+    }
+    let inbound = json!([{"port": 8080, "protocol": "http"}, {"port": 8081}, {"port": 9100, "state": "Ignored"}]);
+    let networking = json!({"address": format!("10.244.0.{host}"), "inbound": inbound, "transparentProxying": proxying});
+    zone.put(Kind::Dataplane, name, labels, json!({"networking": networking}));
+}
+
+fn cluster(workdir: &str) -> Zone {
+    let mut zone = zone(workdir);
+    for (name, host) in [("web-1", 2), ("cart-1", 3), ("cart-2", 4)] {
+        put_pod(&mut zone, name, host, Value::Null);
+    }
+    put_front(&mut zone, "cart", &["10.96.0.7", "fd96::7"]);
+    zone
+}
+
+/// Stores a Service in front of the Pods of `cart`.
+fn put_front(zone: &mut Zone, name: &str, addresses: &[&str]) {
+    let labels = label_map([
+        (labels::DISPLAY_NAME, name),
+        (labels::ORIGIN, "zone"),
+        (labels::ZONE, "east"),
+        (labels::MANAGED_BY, labels::K8S_CONTROLLER),
+    ]);
+    let selector = json!({"dataplaneLabels": {"matchLabels": {labels::WORKLOAD: "cart"}}});
+    let spec = json!({"ports": [{"port": 80, "targetPort": 8080, "name": "http", "appProtocol": "http"}], "selector": selector});
+    let vips = Vec::from_iter(addresses.iter().map(|ip| json!({"ip": ip})));
+    zone.put_raw(Kind::MeshService, MESH, name, labels, spec, Some(json!({"vips": vips})));
+}
+
+fn demand(asked: &[&str]) -> Demand {
+    let asked = asked.iter().map(|address| address.parse().unwrap());
+    Demand {
+        asked: asked.clone().collect(),
+        released: asked.collect(),
+        calls_pods: true,
+        ..Demand::default()
+    }
+}
+
+fn generate(world: &World, demand: &Demand) -> (ProxySnapshot, Reads) {
+    Encoder::default()
+        .generate(world, &ProxyId::new(MESH, "web-1"), Some(demand), None)
+        .unwrap()
+}
+
+fn named(snapshot: &ProxySnapshot, kind: XdsType, prefix: &str) -> Vec<String> {
+    snapshot
+        .of(kind)
+        .keys()
+        .filter_map(|name| name.strip_prefix(prefix))
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn a_pods_change_concerns_only_the_sidecars_that_called_its_address() {
+    let mut zone = cluster("/run/web");
+    let first = zone.world();
+    let (snapshot, reads) = generate(&first, &demand(&["10.244.0.3", "10.244.0.9"]));
+    assert_eq!(
+        named(&snapshot, XdsType::Listener, "self_pod_"),
+        ["10.244.0.3:8080", "10.244.0.3:9100"]
+    );
+    assert!(services(&snapshot).is_empty());
+    let concerns = |change: &dyn Fn(&mut Zone)| {
+        let mut zone = zone.clone();
+        change(&mut zone);
+        reads.is_concerned(&zone.next_world(&first).changes[MESH])
+    };
+    assert!(!concerns(&|zone| put_pod(zone, "cart-3", 5, Value::Null)));
+    assert!(!concerns(&|zone| zone.delete(Kind::Dataplane, "cart-2")));
+    assert!(concerns(&|zone| zone.delete(Kind::Dataplane, "cart-1")));
+    assert!(
+        concerns(&|zone| put_pod(zone, "cart-3", 9, Value::Null)),
+        "at an address that was asked for"
+    );
+    assert!(concerns(&|zone| put_front(zone, "second", &[])));
+}
+
+#[test]
+fn a_sidecar_with_a_list_calls_only_the_pods_of_its_services() {
+    let mut zone = cluster("/run/web");
+    for (service, expected) in [("cart", &["10.244.0.3:8080"][..]), ("backend", &[])] {
+        put_pod(&mut zone, "web-1", 2, json!([{"kind": "MeshService", "name": service}]));
+        let (snapshot, _) = generate(&zone.world(), &demand(&["10.244.0.3"]));
+        assert_eq!(named(&snapshot, XdsType::Listener, "self_pod_"), expected);
+    }
+}
+
+#[test]
+fn an_address_waits_until_envoy_has_its_listeners_and_a_scan_gets_the_exact_list() {
+    let world = cluster("/run/web").world();
+    let waits = |demand: &Demand| {
+        let listener = without_keys(XdsType::Listener, &generate(&world, demand).0.of(XdsType::Listener)[OUTBOUND]).unwrap();
+        let condition = listener["filterChainMatcher"]["matcherList"]["matchers"][1].to_string();
+        Vec::from_iter(condition.split('"').filter(|word| word.starts_with("10."))).join(" ")
+    };
+    let mut demand = demand(&["10.244.0.3", "10.244.0.4"]);
+    demand.waiting.insert([10, 244, 0, 4].into());
+    assert_eq!(
+        waits(&demand),
+        "10.244.0.0 10.244.0.3",
+        "the range, except for the answered address"
+    );
+    demand.asked.extend(
+        (0x0af4_0100_u32..)
+            .take(MAX_POD_LOOKUPS)
+            .map(|number| IpAddr::from(number.to_be_bytes())),
+    );
+    assert_eq!(waits(&demand), "10.244.0.2 10.244.0.4");
+}
+
+#[test]
+fn a_service_with_only_ipv6_keeps_a_virtual_ip_from_the_zones_range() {
+    let mut zone = cluster("/run/web");
+    put_front(&mut zone, "cart", &["fd96::7"]);
+    let mut empty = World::empty("east".parse().unwrap());
+    empty.virtual_ips.mesh_service = "198.18.0.0/16".to_owned().try_into().unwrap();
+    let world = zone.next_world(&empty);
+    let directory = &world.mesh(MESH).unwrap().directory;
+    let cart = directory.at("fd96::7".parse().unwrap()).unwrap();
+    assert_eq!(directory.address(cart).unwrap().octets()[..2], [198, 18]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn envoy_takes_pods_and_services_in_both_families() {
+    let Some(binary) = binary() else { return };
+    let (dir, ads) = (tempfile::tempdir().unwrap(), Ads::start().await);
+    let world = cluster(dir.path().to_str().unwrap()).world();
+    let (snapshot, _) = generate(&world, &demand(&["10.244.0.3", "fd00::4", "fd96::7"]));
+    let cart = "kri_msvc_default_east__cart_";
+    assert_eq!(named(&snapshot, XdsType::Listener, cart), ["http", "http@second-address"]);
+    assert_eq!(named(&snapshot, XdsType::Listener, "self_inbound_dp_8080"), ["", "@second-address"]);
+    assert_eq!(named(&snapshot, XdsType::Listener, "self_pod_").len(), 4);
+    assert_eq!(
+        named(&snapshot, XdsType::Cluster, "self_pods_").len(),
+        2,
+        "the Pods of a port share a cluster"
+    );
+    ads.serve("default.web-1", snapshot);
+    let envoy = Envoy::start(&binary, "default.web-1", &ads);
+    assert_eq!(ads.settled("default.web-1").await, Vec::<String>::new());
+    assert_eq!(envoy.complaints().await, Vec::<String>::new());
+}
