@@ -3,9 +3,10 @@
 //! The command first fetches the [`Facts`], then runs each of the [`CHECKS`] on them. A check does no I/O, so tests can give it
 //! prepared responses.
 //!
-//! The control plane runs most checks itself, and a global one adds those of its zones. Put a new check into `ursa_diagnosis::check`, where the
-//! pages and the global control plane get it too. The checks here need the user's context, or data that a global control plane has for all zones.
+//! The control plane runs the checks, and a global one adds those of its zones. Put a new check into `ursa_diagnosis::check`, where the pages and
+//! the notifications get it too. The checks here need the user's context, or call that crate for Kuma and for earlier releases.
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -14,7 +15,7 @@ use ursa_api::{applied::Applied, cluster::ClusterView, deletions::DeletionList, 
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::contexts::Context;
 use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_diagnosis::check::{self, Report, plane};
+use ursa_diagnosis::check::{self, Report, limits, of_events, plane, retries};
 use ursa_diagnosis::health::Named;
 use ursa_diagnosis::{Finding, Verdict};
 use ursa_runtime::clock::{ClockError, now_ms};
@@ -28,12 +29,9 @@ use crate::terminal::{Colour, Paint, print, print_data, warn, width};
 
 mod clocks;
 mod credentials;
-mod limits;
 mod mesh;
 mod planes;
 mod production;
-mod retries;
-mod webhooks;
 
 #[derive(Args, Clone, Debug)]
 pub struct Check {
@@ -59,43 +57,44 @@ const CHECKS: [Row; 23] = [
     ("disk", |facts| facts.of_nodes("disk", plane::disk)),
     ("token", credentials::token),
     ("certificate", credentials::of_node),
-    ("authorities", credentials::authorities),
+    ("authorities", |facts| facts.with_codes("authorities", credentials::authorities)),
     ("zones", |facts| facts.of_control_plane("zones", planes::zones)),
-    ("zone-round-trips", planes::zone_round_trips),
-    ("changes", planes::changes),
+    ("zone-round-trips", |facts| facts.with_codes("zone-round-trips", planes::zone_round_trips)),
+    ("changes", |facts| facts.with_codes("changes", planes::changes)),
     ("deletions", planes::deletions),
     ("identities", mesh::identities),
     ("connections", |facts| facts.of_control_plane("connections", mesh::connections)),
     ("lost-proxies", |facts| facts.of_control_plane("lost-proxies", |_| Vec::new())),
-    ("configuration", mesh::configuration),
-    ("versions", mesh::versions),
-    ("webhooks", webhooks::problems),
-    (retries::NAME, retries::old_defaults),
-    (limits::NAME, limits::old_defaults),
+    ("configuration", |facts| facts.with_codes("configuration", mesh::configuration)),
+    ("versions", |facts| facts.with_codes("versions", mesh::versions)),
+    ("webhooks", |facts| facts.with_codes("webhooks", |facts| of_events::webhooks(facts.events(WEBHOOKS_MISSING), facts.events(WEBHOOKS_RESTORED)))),
+    ("retries", |facts| facts.with_codes("retries", |facts| retries::old_defaults(facts.items("/meshretries")))),
+    ("limits", |facts| facts.with_codes("limits", |facts| limits::old_defaults(facts.items(BREAKERS), facts.items(TIMEOUTS)))),
     ("rollouts", |facts| facts.of_control_plane("rollouts", |_| Vec::new())),
     ("calls", |facts| facts.of_control_plane("calls", mesh::unchecked_calls)),
 ];
 
 const HEALTH: &str = "/_health";
+const BREAKERS: &str = "/meshcircuitbreakers?name=mesh-circuit-breaker-all-";
+const TIMEOUTS: &str = "/meshtimeouts?name=mesh-timeout-";
+const WEBHOOKS_MISSING: &str = "/events?type=Warning&reason=WebhooksMissing&since=2m";
+const WEBHOOKS_RESTORED: &str = "/events?type=Warning&reason=WebhooksRestored&since=1h";
 /// The API paths to fetch, once each. Lists are read completely.
-const PATHS: [&str; 18] = [
-    "/",
-    HEALTH,
-    "/cluster",
+const PATHS: [&str; 5] = ["/", HEALTH, "/cluster", "/meshidentities", "/events?type=Warning&reason=CertificateNotIssued&since=1h"];
+/// The further paths to fetch from Kuma and from releases before 0.6.
+const OLDER_PATHS: [&str; 13] = [
     "/zones/_overview",
     "/zones/_applied",
     "/_in-effect",
     "/held-removals",
-    "/meshidentities",
     "/meshtrusts",
     "/meshretries",
-    limits::BREAKERS,
-    limits::TIMEOUTS,
+    BREAKERS,
+    TIMEOUTS,
     "/dataplanes/_overview",
     "/events?type=Warning&reason=ProxyRefused&since=1h",
-    "/events?type=Warning&reason=CertificateNotIssued&since=1h",
-    webhooks::MISSING,
-    webhooks::RESTORED,
+    WEBHOOKS_MISSING,
+    WEBHOOKS_RESTORED,
     clocks::EVENTS,
 ];
 
@@ -131,8 +130,11 @@ impl Facts {
             .iter()
             .map(|address| (address.clone(), client.probe(address).map(|error| error.to_string())))
             .collect();
-        let (mut answers, began) = (BTreeMap::new(), now_ms());
-        for path in PATHS {
+        let (mut answers, began) = (BTreeMap::<_, Value>::new(), now_ms());
+        for path in PATHS.into_iter().chain(OLDER_PATHS) {
+            if OLDER_PATHS.contains(&path) && answers.get(HEALTH).is_some_and(|report| report["hasCodes"] == true) {
+                break;
+            }
             let is_list = path != "/" && !matches!(path, HEALTH | "/cluster" | "/zones/_applied" | "/_in-effect" | "/held-removals");
             let answer = match is_list {
                 true => client.list(path, usize::MAX).map(|items| json!({"items": items})),
@@ -173,8 +175,8 @@ impl Facts {
         })
     }
 
-    fn events(&self, path: &str) -> impl Iterator<Item = &EventBody> {
-        self.events.get(path).into_iter().flatten()
+    fn events(&self, path: &str) -> &[EventBody] {
+        self.events.get(path).map_or(&[], Vec::as_slice)
     }
 
     fn get(&self, path: &str) -> Option<&Value> {
@@ -191,6 +193,14 @@ impl Facts {
         match self.health {
             Some(_) => self.reported(name),
             None => fallback(self),
+        }
+    }
+
+    /// Returns the findings of a check that control planes run since 0.6. For an older one, calls `fallback` instead.
+    fn with_codes(&self, name: &str, fallback: fn(&Self) -> Vec<Finding>) -> Vec<Finding> {
+        match self.health.as_ref().is_some_and(|report| report.has_codes) {
+            true => self.reported(name),
+            false => fallback(self),
         }
     }
 
@@ -238,7 +248,28 @@ fn findings(facts: &Facts) -> Vec<check::Check> {
     let listed = CHECKS.iter().flat_map(|(name, check)| check::Check::all(name, check(facts)));
     let reported = facts.health.iter().flat_map(|report| &report.checks);
     let others = reported.filter(|reported| CHECKS.iter().all(|(name, _)| *name != reported.check));
-    listed.chain(others.cloned()).collect()
+    let mut all: Vec<check::Check> = listed.chain(others.cloned()).collect();
+    for offer in all.iter_mut().filter(|check| check.finding.advice.ends_with(retries::APPLY)) {
+        offer.finding.advice += &flags(&facts.access);
+    }
+    all
+}
+
+/// Returns the flags with which `apply -f -` reaches the control plane that `access` names, each after a space.
+fn flags(access: &Access) -> String {
+    let path = |path: Option<&Path>| path.map(|path| path.display().to_string());
+    let flags = [
+        ("--config", path(access.config.as_deref())),
+        ("--context", access.context.clone()),
+        ("--address", access.address.clone()),
+        ("--ca-file", path(access.ca_file.as_deref())),
+        // The token cannot come from standard input, because the command reads the policy from there.
+        ("--token-file", path(access.token_file.as_deref()).filter(|file| file != "-")),
+    ];
+    flags
+        .iter()
+        .filter_map(|(flag, value)| Some(format!(" {flag} {}", retries::quoted(value.as_ref()?))))
+        .collect()
 }
 
 fn run_checks(context: Context, access: Access) -> Result<Vec<check::Check>> {
@@ -284,7 +315,7 @@ fn text(found: &[check::Check]) -> String {
     let line = |check: &check::Check| {
         render(
             &check.finding,
-            width.filter(|_| ![retries::NAME, limits::NAME].contains(&check.check.as_str())),
+            width.filter(|_| !check.finding.advice.contains(retries::APPLY)),
             paint,
         )
     };

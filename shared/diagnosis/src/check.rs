@@ -3,7 +3,7 @@
 //! [`of`] checks the mesh, and [`plane`] the control plane itself. A global control plane adds the findings of its zones with
 //! [`Report::add_zones`], so a new check needs no code to appear there.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use ursa_model::{
@@ -14,10 +14,11 @@ use ursa_rollout::{
     Active,
     drain::{self, Drain},
 };
+use ursa_traffic::{detector, verdict::Assessment};
 
 use crate::{
-    Evidence, Finding, Verdict, hazards,
-    health::{self, Named, State},
+    Code, Evidence, Finding, Subject, Verdict, hazards,
+    health::{self, Health, Named, State},
     hidden_zones,
     incident::{self, Incident},
     listed, service_calls,
@@ -25,14 +26,20 @@ use crate::{
     why::calls::{describe_rollout, rollout_advice},
 };
 
+pub mod authorities;
 mod identities;
+pub mod limits;
 mod mistaken_labels;
+pub mod of_events;
 mod of_zones;
 pub mod plane;
 pub mod production;
+pub mod proxies;
 mod reachable;
+pub mod retries;
 mod rewrites;
 pub mod tokens;
+pub mod up_to_date;
 pub mod zone_secrets;
 
 pub use identities::unready_identities;
@@ -61,6 +68,9 @@ pub struct Report {
     /// Whether `checks` includes the checks of the control plane's nodes, disk, pending deletions and identities. Earlier releases lack them.
     #[serde(default)]
     pub checks_itself: bool,
+    /// Whether the findings have codes, and include all checks that need no client. Releases before 0.6 leave some to `ursactl`.
+    #[serde(default)]
+    pub has_codes: bool,
     /// The zones whose own checks are not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unchecked_zones: Vec<String>,
@@ -76,7 +86,8 @@ impl Report {
         self.extend(checks);
     }
 
-    fn extend(&mut self, checks: impl IntoIterator<Item = Check>) {
+    /// Adds checks, and updates the verdict.
+    pub fn extend(&mut self, checks: impl IntoIterator<Item = Check>) {
         self.checks.extend(checks);
         self.verdict = self.checks.iter().map(|check| check.finding.verdict).max().unwrap_or(Verdict::Ok);
     }
@@ -94,46 +105,65 @@ impl Check {
     /// Attaches the name of a check to its findings. If there are too many, it keeps the worst, and counts the others in one more finding.
     pub fn all(name: &str, mut findings: Vec<Finding>) -> impl Iterator<Item = Self> + use<> {
         if findings.len() > MAX_FINDINGS {
-            findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
-            let rest = findings.split_off(MAX_FINDINGS - 1);
-            let verdict = rest.first().map_or(Verdict::Ok, |next| next.verdict);
-            findings.push(match rest.iter().filter(|finding| finding.verdict > Verdict::Ok).count() {
-                0 => Finding::ok(format!("{} more checks of this kind pass", rest.len())),
-                more => Finding::new(verdict, format!("{more} more checks of this kind do not pass"), ""),
+            // Meshes and zones take turns, so that one with many findings hides no other.
+            let mut counts = BTreeMap::<_, usize>::new();
+            findings.sort_by_cached_key(|finding| {
+                let count = counts.entry((finding.verdict, finding.code.clone(), finding.subject.scope())).or_default();
+                *count += 1;
+                (Reverse(finding.verdict), *count)
             });
+            let rest = findings.split_off(MAX_FINDINGS - 1);
+            findings.extend(rest.first().map(|next| match rest.iter().filter(|one| one.verdict > Verdict::Ok).count() {
+                0 => Finding::ok(format!("{} more checks of this kind pass", rest.len())),
+                more => Finding {
+                    message: format!("{more} more checks of this kind do not pass. The first: {}", next.message),
+                    ..next.clone()
+                },
+            }));
         }
         let check = name.to_owned();
-        findings.into_iter().map(move |finding| Self {
-            check: check.clone(),
-            finding,
+        findings.into_iter().map(move |mut finding| {
+            if finding.code.is_empty() && finding.verdict > Verdict::Ok {
+                finding.code.clone_from(&check);
+            }
+            let check = check.clone();
+            Self { check, finding }
         })
+    }
+
+    /// Returns the finding's code. For a finding of a release before 0.6, that is the name of its check.
+    pub fn code(&self) -> &str {
+        if self.finding.code.is_empty() { &self.check } else { &self.finding.code }
     }
 }
 
 /// Runs the checks of the mesh.
 pub fn of(evidence: &Evidence) -> Report {
-    let Evidence { catalog, here, now, .. } = evidence;
     let incidents = incident::of(evidence).alarms;
-    let zone_healths = health::of_zones(evidence);
-    let judge = |proxy: &Arc<Resource>| Named {
-        name: match proxy.zone().filter(|_| here.is_none()) {
-            Some(zone) => format!("{} in {zone}", proxy.display_name()),
-            None => proxy.display_name().to_owned(),
-        },
-        health: health::of_proxy(catalog, here.as_deref(), proxy, *now),
-    };
-    let proxy_healths: Vec<Named> = evidence.list(Kind::Dataplane).iter().map(judge).collect();
+    let (mut zone_healths, workloads) = (health::of_zones(evidence), proxies::Workloads::of(evidence));
+    // An ingress that is cut off together with all other proxies may still work. Only calls and probes can tell.
+    let is_only_cut_off =
+        |zone: &str| workloads.cut_off.get(zone).is_some_and(|calls| !calls.is_bad()) && evidence.cannot_reach(zone).next().is_none();
+    for zone in &mut zone_healths {
+        if zone.health.state != State::Offline && is_only_cut_off(&zone.name) {
+            zone.health = Health::new(State::Degraded, "no proxy reaches its control plane");
+        }
+    }
+    let initial = |kind| retries::initial(evidence, kind);
     let all = [
         (
             "zones",
-            if here.is_none() {
-                zones(&zone_healths)
-            } else {
-                own_ingress(evidence)
+            match &evidence.here {
+                None => zones(&zone_healths),
+                Some(here) if is_only_cut_off(here) => Vec::new(),
+                Some(_) => own_ingress(evidence),
             },
         ),
+        ("authorities", authorities::findings(evidence)),
+        ("retries", retries::old_defaults(&initial(Kind::MeshRetry))),
+        ("limits", limits::old_defaults(&initial(Kind::MeshCircuitBreaker), &initial(Kind::MeshTimeout))),
         ("hidden-zones", hidden_zones::findings(evidence)),
-        ("connections", connections(&proxy_healths)),
+        ("connections", workloads.findings()),
         ("lost-proxies", lost(evidence)),
         ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),
         ("handshakes", crate::proxy_faults::findings(evidence)),
@@ -152,12 +182,14 @@ pub fn of(evidence: &Evidence) -> Report {
         ("destinations", destinations(evidence)),
     ];
     let all = all.into_iter().chain(hazards::checks(evidence));
+    let all = all.chain(of_events::checks(evidence)).chain(up_to_date::checks(evidence));
     let checks: Vec<Check> = all.flat_map(|(name, findings)| Check::all(name, findings)).collect();
     Report {
         verdict: checks.iter().map(|check| check.finding.verdict).max().unwrap_or(Verdict::Ok),
         checks,
         zones: zone_healths,
         checks_itself: false,
+        has_codes: true,
         unchecked_zones: Vec::new(),
         checks_production: false,
     }
@@ -167,13 +199,13 @@ const INGRESS_ADVICE: &str = "Start the ingress, or check the network and the fi
 
 /// Checks the zones of a global control plane.
 pub fn zones(zones: &[Named]) -> Vec<Finding> {
-    let finding = |Named { name, health }: &Named| match health.state {
-        State::Online => Finding::ok(format!("Zone {name} is connected")),
+    let judge = |Named { name, health }: &Named| match health.state {
+        State::Online | State::Degraded => Finding::ok(format!("Zone {name} is connected")),
         State::Failing => Finding::new(
             Verdict::Failed,
             format!("Other zones cannot call zone {name}: {}", health.reason),
             INGRESS_ADVICE,
-        ),
+        ).code(Code::IngressDown),
         // A control plane before 0.5 says so only in the reason.
         _ if health.disabled || health.reason == "it is disabled" => {
             Finding::new(Verdict::Warning, format!("Zone {name} is disabled"), "Enable it, or delete it")
@@ -188,9 +220,10 @@ pub fn zones(zones: &[Named]) -> Vec<Finding> {
                 Verdict::Failed,
                 message,
                 format!("Start its control plane; `ursactl events zone {name}` says what happened, such as a refused token"),
-            )
+            ).code(Code::ZoneOffline)
         }
     };
+    let finding = |zone: &Named| judge(zone).about(Subject::zone(&zone.name));
     match zones {
         [] => vec![Finding::new(
             Verdict::Warning,
@@ -215,53 +248,8 @@ fn own_ingress(evidence: &Evidence) -> Vec<Finding> {
             Verdict::Failed,
             format!("Other zones cannot call this zone: {problem}"),
             INGRESS_ADVICE,
-        )
+        ).code(Code::IngressDown)
     }))
-}
-
-/// Checks that proxies are connected and ready.
-pub fn connections(proxies: &[Named]) -> Vec<Finding> {
-    let all = proxies.len();
-    let finding = |(state, verdict, what, advice): (State, Verdict, &str, &str)| {
-        let names: Vec<&str> = proxies
-            .iter()
-            .filter(|proxy| proxy.health.state == state)
-            .map(|proxy| proxy.name.as_str())
-            .collect();
-        (!names.is_empty()).then(|| {
-            Finding::new(
-                verdict,
-                format!("{} of {all} proxies {what}: {}", names.len(), listed(&names)),
-                advice,
-            )
-        })
-    };
-    let states = [
-        (
-            State::Offline,
-            Verdict::Failed,
-            "are offline",
-            "`ursactl proxies` says why, `ursactl describe proxy NAME` what happened",
-        ),
-        (
-            State::Behind,
-            Verdict::Failed,
-            "do not run their newest configuration",
-            "`ursactl proxies` says why. Roll back a change that they refuse; restart a proxy that does not answer",
-        ),
-        (State::Degraded, Verdict::Warning, "are degraded", "`ursactl proxies` says why"),
-        (State::Unknown, Verdict::Unknown, "are in a zone that is not connected", ""),
-    ];
-    let mut found: Vec<Finding> = states.into_iter().filter_map(finding).collect();
-    if found.is_empty() && all > 0 {
-        found.push(Finding::ok(
-            match proxies.iter().filter(|proxy| proxy.health.state == State::Idle).count() {
-                0 => format!("All {all} proxies are connected and ready"),
-                idle => format!("{} of {all} proxies are connected and ready; the others are idle", all - idle),
-            },
-        ));
-    }
-    found
 }
 
 fn lost(evidence: &Evidence) -> Vec<Finding> {
@@ -278,10 +266,22 @@ fn lost(evidence: &Evidence) -> Vec<Finding> {
     )
 }
 
-/// Returns the finding for an incident. It is a failure if the alarm is confirmed and not recovering, and a warning otherwise.
-pub(crate) fn of_incident(incident: &Incident) -> Finding {
-    let verdict = if incident.is_acute() { Verdict::Failed } else { Verdict::Warning };
-    Finding::new(verdict, format!("{}. {}", incident.summary, incident.reason), &incident.advice)
+/// Returns the finding for an incident. A notice and a recovery are warnings.
+pub fn of_incident(incident: &Incident) -> Finding {
+    let alarm = &incident.alarm;
+    let verdict = match incident.assessment() {
+        _ if !alarm.certain => Verdict::Warning,
+        Assessment::Good { .. } => Verdict::Warning,
+        other => Verdict::from(&other),
+    };
+    let code = match alarm.what {
+        _ if !alarm.certain => Code::Calls,
+        detector::Kind::Slow => Code::CallsSlow,
+        detector::Kind::Refused => Code::CallsDenied,
+        detector::Kind::Failed => Code::CallsFail,
+    };
+    let finding = Finding::new(verdict, format!("{}. {}", incident.summary, incident.reason), &incident.advice);
+    finding.code(code).about(Subject::service(&alarm.mesh, &alarm.service))
 }
 
 fn calls(evidence: &Evidence, incidents: &[Incident], services: &Services) -> Vec<Finding> {
@@ -316,7 +316,7 @@ fn calls(evidence: &Evidence, incidents: &[Incident], services: &Services) -> Ve
             Verdict::Unknown,
             format!("The calls from zone {} are not known: {}", missing.zone, missing.reason),
             "",
-        )
+        ).about(Subject::zone(&missing.zone))
     };
     found.extend(evidence.missing.iter().map(unknown));
     found
@@ -331,7 +331,8 @@ fn rollouts(evidence: &Evidence) -> Vec<Finding> {
         };
         Finding::new(verdict, describe_rollout(&rollout), rollout_advice(&rollout))
     };
-    evidence.list(Kind::Rollout).iter().filter_map(Active::of).map(finding).collect()
+    let of_stored = |stored: &Arc<Resource>| Some(finding(Active::of(stored)?).about(Subject::of(stored)));
+    evidence.list(Kind::Rollout).iter().filter_map(of_stored).collect()
 }
 
 /// Returns a finding for each drained zone, whose calls are shifted to other zones. The finding reminds the operator that the drain is
@@ -341,7 +342,7 @@ fn drains(evidence: &Evidence) -> Vec<Finding> {
         let verdict = if record.is_running() { Verdict::Ok } else { Verdict::Warning };
         let advice = format!("`ursactl zone drain-status {zone}` shows its calls; `ursactl zone undrain {zone}` brings them back");
         let is_shown = record.shift.percent > 0 || record.phase == drain::Phase::Paused;
-        is_shown.then(|| Finding::new(verdict, format!("Zone {zone}: {}", record.message), advice))
+        is_shown.then(|| Finding::new(verdict, format!("Zone {zone}: {}", record.message), advice).about(Subject::zone(&zone)))
     };
     Drain::all(&evidence.catalog.durable).filter_map(finding).collect()
 }
@@ -367,7 +368,7 @@ fn destinations(evidence: &Evidence) -> Vec<Finding> {
             Verdict::Warning,
             format!("In mesh {name}, {sidecars} sidecars each hold all {services} services, at about 180 KiB a service"),
             format!("Give the Mesh the label `{DESTINATIONS}: on-demand` and restart them; the value `all` ends this warning"),
-        ))
+        ).about(Subject::of(mesh)))
     };
     evidence.catalog.list(Kind::Mesh).iter().filter_map(finding).collect()
 }

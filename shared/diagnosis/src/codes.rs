@@ -2,7 +2,7 @@
 //!
 //! Users route and filter by these codes, so a code keeps its name. `docs/reference/findings.md` is generated from the table.
 
-use self::Sent::{Failures, Never, Warnings};
+use self::Sent::{AsWarning, Failures, Never, Warnings};
 
 /// Which findings with a code open an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,6 +11,8 @@ pub enum Sent {
     Failures,
     /// A failure is sent as critical, and a warning as a warning.
     Warnings,
+    /// A failure and a warning are both sent as a warning.
+    AsWarning,
     /// Nothing is sent, for this reason.
     Never(&'static str),
 }
@@ -44,7 +46,7 @@ codes! {
     // Calls
     CallsFail "calls-fail" Failures, "Calls to a service fail";
     CallsDenied "calls-denied" Failures, "The mesh denies calls that it allowed before";
-    CallsSlow "calls-slow" Warnings, "Calls to a service are much slower than usual";
+    CallsSlow "calls-slow" AsWarning, "Calls to a service are much slower than usual";
     Calls "calls" Never(BY_CALLS), "Some calls have failed, or a zone's calls are not known";
     Handshakes "handshakes" Never(ADVICE), "Callers arrive without the mesh's TLS";
 
@@ -60,14 +62,14 @@ codes! {
     Deletions "deletions" Failures, "A deletion waits for your decision";
 
     // Proxies
-    ProxiesCutOff "proxies-cut-off" Warnings, "No proxy of a zone reaches its control plane";
-    ProxiesOffline "proxies-offline" Warnings, "All instances of a workload are offline";
-    ProxiesBehind "proxies-behind" Warnings, "Proxies do not run their newest configuration";
+    ProxiesCutOff "proxies-cut-off" AsWarning, "No proxy of a zone reaches its control plane";
+    ProxiesOffline "proxies-offline" AsWarning, "All instances of a workload are offline";
+    ProxiesBehind "proxies-behind" AsWarning, "Proxies do not run their newest configuration";
     InstanceOffline "instance-offline" Never(BY_CALLS), "An instance is offline, and its workload has others";
     Connections "connections" Never(BY_CALLS), "Proxies work only in part, or their state is not known";
     LostProxies "lost-proxies" Never(BY_CALLS), "A proxy died in the last hour";
     Configuration "configuration" Never("it becomes `proxies-behind`"), "An Envoy refuses its configuration";
-    ProxiesRefused "proxies-refused" Never("anybody who reaches the port can cause it"), "A control plane has refused a proxy";
+    ProxiesRefused "proxies-refused" Never("anybody who reaches the port can cause it"), "A control plane has refused a proxy in the last hour, and it has not connected since";
     Versions "versions" Never(ADVICE), "Proxies are older than their control plane";
     Addresses "addresses" Never(BY_CALLS), "A machine lacks the address of its Dataplane";
     Collectors "collectors" Never(ADVICE), "Proxies cannot send spans, logs or metrics";
@@ -92,28 +94,28 @@ codes! {
     Rewrites "rewrites" Never(ADVICE), "A resource is rewritten all the time";
     Rollouts "rollouts" Never(ADVICE), "A rollout is paused";
     Drains "drains" Never(CHOSEN), "A zone is drained";
-    RolledBack "rolled-back" Warnings, "A gate has rolled back a rollout or a drain";
+    RolledBack "rolled-back" AsWarning, "A gate has rolled back a rollout or a drain";
 
     // Certificates and tokens
     Identities "identities" Failures, "A MeshIdentity cannot issue certificates";
-    Authorities "authorities" Warnings, "A CA of a trust domain expires soon";
-    Ca "ca" Warnings, "The CA of a control plane expires soon";
-    Certificate "certificate" Warnings, "The certificate of a node expires soon";
+    Authorities "authorities" Warnings, "A CA of a trust domain expires within 30 days";
+    Ca "ca" Warnings, "The CA of a control plane expires within 30 days";
+    Certificate "certificate" Warnings, "The certificate of a node expires within 30 days";
     Tokens "tokens" Warnings, "A token expires soon, or a leaked key is accepted";
-    Token "token" Never(CLIENT), "Your own token expires soon";
+    Token "token" Never(CLIENT), "Your own token expires within 4 hours";
     TokenBinding "token-binding" Failures, "Tokens of proxies name too few labels";
     ZoneSecrets "zone-secrets" Failures, "Zones share the key of proxy tokens, or a zone lacks it";
-    DisclosedSecrets "disclosed-secrets" Failures, "A zone has had a Secret that is not meant for it";
+    DisclosedSecrets "disclosed-secrets" Warnings, "A zone has had a Secret that is not meant for it";
 
     // Control planes
     Leader "leader" Failures, "A control plane has no leader that commits";
     Members "members" Warnings, "A node does not respond, or has a problem";
     Nodes "nodes" Never(CLIENT), "An address of your context does not answer";
     Store "store" Failures, "A global node cannot use its store";
-    Disk "disk" Warnings, "A disk or a store is full, or almost full";
+    Disk "disk" Warnings, "A store is 80 % full, or a disk has less room than 32 MiB plus twice the store";
     RoundTrips "round-trips" Never(ADVICE), "Raft's timeouts do not suit the distance between the nodes";
     Clocks "clocks" Never(ADVICE), "Two clocks differ";
-    Notifications "notifications" Warnings, "Notifications do not reach a receiver";
+    Notifications "notifications" Warnings, "Notifications do not reach a receiver, or a node lacks it";
     TooMany "too-many" Warnings, "There are more alarms than Ursa tracks";
     Production "production" Never("it is checked only on request"), "A point of the production checklist is not met";
 }

@@ -26,7 +26,7 @@ pub struct Evidence {
     pub lost: Vec<LostProxy>,
     /// The `ClockDiffers` events of the last few minutes, newest first.
     pub wrong_clocks: Vec<Event>,
-    /// The recent events about invalid, unreadable and refused objects. `OBJECT_EVENTS` lists their reasons.
+    /// The recent events that checks read. `OBJECT_EVENTS` and `check::of_events::REASONS` list their reasons.
     pub object_events: Vec<Event>,
     /// The authorization services from which a proxy gets no decisions right now. `incident::authorization_probes` says which proxies to ask.
     pub unanswering: Vec<Kri>,

@@ -82,6 +82,21 @@ impl Subject {
         }
     }
 
+    pub fn service(mesh: &str, service: &ursa_traffic::Callee) -> Self {
+        Self {
+            namespace: service.namespace.clone(),
+            ..Self::named(&service.kind, &service.name).in_mesh(mesh).in_zone(&service.zone)
+        }
+    }
+
+    /// Returns the mesh, zone and namespace. The findings with one code and one scope share an alarm.
+    pub fn scope(&self) -> Self {
+        Self {
+            namespace: self.namespace.clone(),
+            ..Self::mesh(&self.mesh).in_zone(&self.zone)
+        }
+    }
+
     pub fn named(kind: &str, name: &str) -> Self {
         Self {
             kind: kind.to_owned(),

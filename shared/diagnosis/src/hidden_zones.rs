@@ -13,7 +13,7 @@ use ursa_model::{
 };
 use ursa_state::Catalog;
 
-use crate::{Evidence, Finding, Verdict, health, listed};
+use crate::{Evidence, Finding, Subject, Verdict, health, listed};
 
 /// The advice for a hidden zone (one that is reachable only through a relay zone) if its tunnel to the relay is down.
 pub(crate) const TUNNEL_ADVICE: &str = "The log of the hidden zone's ingress says why it cannot connect to the relay";
@@ -93,7 +93,7 @@ pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
         }
         let all = of_mesh(&evidence.catalog, mesh.name());
         let is_ours = |hidden: &&HiddenZone| evidence.here.as_ref().is_none_or(|here| *here == hidden.zone);
-        found.extend(all.iter().filter(is_ours).map(|hidden| of_zone(evidence, hidden)));
+        found.extend(all.iter().filter(is_ours).map(|hidden| of_zone(evidence, hidden).about(Subject::mesh(mesh.name()).in_zone(&hidden.zone))));
         found.extend(same_identities(&all));
         found.extend(unbalanced(evidence, mesh.name(), &all));
     }

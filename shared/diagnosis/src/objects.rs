@@ -17,20 +17,17 @@ pub const OBJECT_EVENTS: [(Reason, u64); 4] = [
     (Reason::ObjectsUnreadable, 150_000),
     (Reason::ResourceRefused, 360_000),
 ];
-/// Maximum number of invalid objects that get a finding of their own.
-const MAX_FINDINGS: usize = 20;
 
 /// Returns a failure for each invalid object, and a warning for the zones that cannot read objects or refuse resources.
 pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
     let advice = "Correct or delete the object; `kubectl describe` shows its status";
-    let invalid = invalid(evidence);
-    let finding = |event: &&Event| Finding::new(Verdict::Failed, format!("Zone {}: {}", event.zone, event.message), advice);
-    let mut found: Vec<Finding> = invalid.iter().take(MAX_FINDINGS).map(finding).collect();
-    if invalid.len() > MAX_FINDINGS {
-        let message = format!("{} more Kubernetes objects are invalid", invalid.len() - MAX_FINDINGS);
-        let advice = "`ursactl events --reason ObjectInvalid` lists them";
-        found.push(Finding::new(Verdict::Failed, message, advice));
-    }
+    let finding = |Event { zone, subject, message, .. }: &Event| {
+        let (namespace, name) = subject.name.split_once('/').unwrap_or(("", &subject.name));
+        let mut about = crate::Subject::named(&subject.kind, name).in_mesh(&subject.mesh).in_zone(zone);
+        namespace.clone_into(&mut about.namespace);
+        Finding::new(Verdict::Failed, format!("Zone {zone}: {message}"), advice).about(about)
+    };
+    let mut found: Vec<Finding> = invalid(evidence).into_iter().map(finding).collect();
     for (reason, what) in [
         (Reason::ObjectsUnreadable, "Kubernetes objects could not be read"),
         (Reason::ResourceRefused, "zone sync refused resources"),

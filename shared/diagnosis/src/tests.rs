@@ -64,6 +64,34 @@ fn a_service_is_offline_without_its_proxies_and_unknown_without_its_zone() {
     assert!(matches!(&failures(&evidence(&mesh))[..], [zone] if zone.starts_with("Zone west is not connected")));
 }
 
+/// Returns the code and the verdict of each finding that does not pass.
+fn codes(mesh: &Mesh) -> Vec<String> {
+    let found = check::of(&evidence(mesh)).checks.into_iter().map(|check| check.finding);
+    found.filter(|one| one.verdict > Verdict::Ok).map(|one| format!("{} {:?}", one.code, one.verdict)).collect()
+}
+
+#[test]
+fn a_lost_instance_a_lost_workload_and_a_cut_off_zone_are_one_finding_each() {
+    let (mesh, networking) = (mesh(), json!({"address": "192.0.2.9"}));
+    mesh.proxy("backend-2", labels("west", &[("kuma.io/workload", "backend")]), networking.clone());
+    mesh.proxy("gate-1", labels("west", &[(LISTENER_ZONE_INGRESS, "enabled")]), networking);
+    for (proxy, wanted) in [
+        ("backend-2", "instance-offline Warning"),
+        ("backend-west", "proxies-offline Failed"),
+        ("gate-1", "proxies-cut-off Failed"),
+    ] {
+        mesh.offline(proxy);
+        assert_eq!(codes(&mesh), [wanted]);
+    }
+}
+
+#[test]
+fn a_mesh_with_many_findings_hides_no_other() {
+    let finding = |mesh: &str| crate::Finding::new(Verdict::Failed, mesh, "").about(crate::Subject::mesh(mesh));
+    let mut kept = check::Check::all("guards", [vec![finding("a"); 100], vec![finding("b")]].concat());
+    assert!(kept.any(|one| one.finding.message == "b" && one.finding.code == "guards"));
+}
+
 #[test]
 fn the_words_about_a_lost_proxy_count_only_if_its_zone_sends_no_details() {
     use ursa_state::events::{Event, EventDetails, Reason, Report, Subject};

@@ -60,7 +60,7 @@ async fn a_full_disk_is_named(clouds: &mut Clouds) -> tokio::process::Child {
         clouds,
         "check",
         false,
-        &["The own checks of zone hub are not known", "2 of 3 zones pass"],
+        &["The own checks of zone hub are not known", "The own checks of zones east, west pass"],
     )
     .await;
 

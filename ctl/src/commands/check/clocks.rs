@@ -1,7 +1,5 @@
 //! Finds wrong clocks: on this machine, on the control plane's nodes, in zones, and on machines with proxies.
-use std::collections::BTreeMap;
-
-use ursa_diagnosis::{Finding, Verdict, check::plane};
+use ursa_diagnosis::{Finding, Verdict, check::{of_events, plane}};
 use ursa_runtime::clock::ClockError;
 
 use super::Facts;
@@ -14,19 +12,8 @@ pub(super) fn differences(facts: &Facts) -> Vec<Finding> {
         .own_clock
         .map(|error| format!("The clock of this machine is {error} that of the control plane"));
     let nodes = facts.of_nodes("clocks", |cluster| plane::clocks(cluster, ClockError::new));
-    // Report each clock once. A drifting clock causes several events.
-    let mut reported = BTreeMap::new();
-    for event in facts.events(EVENTS) {
-        let (zone, message) = (&event.subject.name, &event.message);
-        let line = format!("Zone {zone}, within the last five minutes: {message}");
-        // A zone before 0.5 sends no details. Its messages name the clock before the word " is ".
-        let machine = event.details.as_ref().map(|details| details.machine.as_str());
-        reported
-            .entry((zone, machine.or_else(|| message.split(" is ").next())))
-            .or_insert(line);
-    }
     let warning = |message| Finding::new(Verdict::Warning, message, plane::CLOCK_ADVICE);
-    let of_zones = reported.into_values().map(warning);
+    let of_zones = of_events::clocks(facts.events(EVENTS));
     own.map(warning).into_iter().chain(nodes).chain(of_zones).collect()
 }
 

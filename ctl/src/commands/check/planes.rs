@@ -1,6 +1,5 @@
 //! Checks the control plane's nodes and its zones.
-use ursa_api::applied::ZoneState;
-use ursa_diagnosis::{Finding, Verdict, check, listed};
+use ursa_diagnosis::{Finding, Verdict, check::{self, up_to_date}};
 
 use super::Facts;
 
@@ -21,8 +20,7 @@ pub(super) fn zone_round_trips(facts: &Facts) -> Vec<Finding> {
         .overviews("/zones/_overview")
         .filter(|(_, zone)| zone.connection().open_since.is_some());
     let measured = connected.filter_map(|(name, zone)| Some((zone.zone_insight?.ursa_round_trip_ms?, name)));
-    let describe = |(millis, zone)| Finding::ok(format!("The longest round trip to a zone is {millis} ms, to {zone}"));
-    Vec::from_iter(measured.max().map(describe))
+    up_to_date::round_trips(measured)
 }
 
 pub(super) fn zones(facts: &Facts) -> Vec<Finding> {
@@ -34,25 +32,7 @@ pub(super) fn zones(facts: &Facts) -> Vec<Finding> {
 }
 
 pub(super) fn changes(facts: &Facts) -> Vec<Finding> {
-    let Some(applied) = &facts.applied else {
-        return Vec::new();
-    };
-    let online = applied.zones.iter().filter(|zone| zone.online && zone.reports);
-    let (behind, current): (Vec<&ZoneState>, Vec<&ZoneState>) = online.partition(|zone| !zone.applied);
-    if behind.is_empty() {
-        return match current.is_empty() {
-            true => Vec::new(),
-            false => vec![Finding::ok(format!(
-                "Every connected zone has revision {}, the newest",
-                applied.revision
-            ))],
-        };
-    }
-    let shown = behind.iter().map(|zone| format!("{} has {}", zone.name, zone.stored.unwrap_or(0)));
-    let shown: Vec<String> = shown.collect();
-    let message = format!("Not every zone has revision {}: {}", applied.revision, listed(&shown));
-    let advice = "Look for a finding about that zone, such as a full disk. If there is none, wait a moment and check again";
-    vec![Finding::new(Verdict::Warning, message, advice)]
+    facts.applied.as_ref().map(up_to_date::changes).unwrap_or_default()
 }
 
 pub(super) fn deletions(facts: &Facts) -> Vec<Finding> {

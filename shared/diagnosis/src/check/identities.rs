@@ -3,20 +3,20 @@
 use serde_json::Value;
 use ursa_model::Kind;
 
-use crate::{Evidence, Finding, Verdict};
+use crate::{Evidence, Finding, Subject, Verdict};
 
 pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
     let all = evidence.list(Kind::MeshIdentity);
     unready_identities(
         all.iter()
-            .map(|one| (one.display_name(), one.status.as_ref().unwrap_or(&Value::Null))),
+            .map(|one| (Subject::of(one), one.status.as_ref().unwrap_or(&Value::Null))),
     )
 }
 
-/// Returns a failure for each MeshIdentity whose status has a false condition. `identities` has the name and the status of each.
-pub fn unready_identities<'a>(identities: impl ExactSizeIterator<Item = (&'a str, &'a Value)>) -> Vec<Finding> {
+/// Returns a failure for each MeshIdentity whose status has a false condition. `identities` has the subject and the status of each.
+pub fn unready_identities<'a>(identities: impl ExactSizeIterator<Item = (Subject, &'a Value)>) -> Vec<Finding> {
     let has_any = identities.len() > 0;
-    let finding = |(name, status): (&str, &Value)| {
+    let finding = |(subject, status): (Subject, &Value)| {
         let failed = status["conditions"].as_array()?.iter().find(|one| one["status"] == "False")?;
         let text = |field: &str| failed[field].as_str().filter(|text| !text.is_empty());
         let (condition, why) = (
@@ -25,9 +25,9 @@ pub fn unready_identities<'a>(identities: impl ExactSizeIterator<Item = (&'a str
         );
         Some(Finding::new(
             Verdict::Failed,
-            format!("MeshIdentity {name} cannot issue certificates: {condition}: {why}"),
+            format!("MeshIdentity {} cannot issue certificates: {condition}: {why}", subject.name),
             "Fix the MeshIdentity: proxies that have no certificate yet accept no calls",
-        ))
+        ).about(subject))
     };
     let mut found: Vec<Finding> = identities.filter_map(finding).collect();
     if found.is_empty() && has_any {

@@ -13,7 +13,7 @@ use ursa_questions::survey::Survey;
 
 use super::{Check, Report};
 use crate::{
-    Finding, Verdict,
+    Code, Finding, Verdict,
     finding::named_zones,
     health::{Health, State},
 };
@@ -47,20 +47,32 @@ impl Report {
             *verdict = finding.verdict.max(*verdict);
         }
         let mut alike = BTreeMap::<_, Vec<&str>>::new();
-        let mut passing = 0;
+        // A zone does not see the calls that reach it from other zones, and one before 0.6 fails for each offline proxy.
+        let is_milder = |one: &Check| matches!(Code::find(one.code()), Some(Code::InstanceOffline | Code::ProxiesCutOff));
+        if self.checks.iter().any(is_milder) {
+            worst.extend([("connections", Verdict::Failed), ("zones", Verdict::Failed)]);
+        }
+        let mut passing = Vec::new();
         for zone in &survey.zones {
             let is_worse = |one: &&Check| one.finding.verdict > worst.get(one.check.as_str()).copied().unwrap_or(Verdict::Ok);
             let is_problem = |one: &&Check| one.finding.verdict > Verdict::Ok;
-            passing += usize::from(!zone.of_mesh.iter().chain(&zone.own).any(|one| is_problem(&one)));
-            for Check { check, finding } in zone.own.iter().filter(is_problem).chain(zone.of_mesh.iter().filter(is_worse)) {
-                let key = (check.as_str(), finding.verdict, &finding.message, &finding.advice);
+            passing.extend((!zone.of_mesh.iter().chain(&zone.own).any(|one| is_problem(&one))).then_some(&zone.zone));
+            for one in zone.own.iter().filter(is_problem).chain(zone.of_mesh.iter().filter(is_worse)) {
+                let Finding { verdict, message, advice, subject, .. } = &one.finding;
+                let key = (one.check.as_str(), *verdict, message, advice, one.code(), subject);
                 alike.entry(key).or_default().push(&zone.zone);
             }
         }
         let mut by_check = BTreeMap::<&str, Vec<Finding>>::new();
-        for ((check, verdict, message, advice), zones) in alike {
-            let finding = Finding::new(verdict, format!("In {}: {message}", named_zones(&zones)), advice);
-            by_check.entry(check).or_default().push(finding);
+        for ((check, verdict, message, advice, code, subject), zones) in alike {
+            by_check.entry(check).or_default().push(Finding {
+                code: code.to_owned(),
+                subject: match zones[..] {
+                    [zone] if subject.zone.is_empty() => subject.clone().in_zone(zone),
+                    _ => subject.clone(),
+                },
+                ..Finding::new(verdict, format!("In {}: {message}", named_zones(&zones)), advice)
+            });
         }
         // Remove a line such as "No deletion is pending" if a zone contradicts it. The lines about single zones and nodes stay true.
         let contradicted: BTreeSet<&str> = ["deletions", "identities", "connections", "calls"].into();
@@ -70,9 +82,9 @@ impl Report {
         self.checks
             .retain(|one| one.finding.verdict > Verdict::Ok || !(is_contradicted(&one.check) || is_unknown(&one.check)));
         let mut answers = unknown(survey);
-        answers.extend((passing > 0).then(|| {
-            let all = survey.zones.len() + survey.missing.len();
-            Finding::ok(format!("{passing} of {all} zones pass their own checks"))
+        answers.extend((!passing.is_empty()).then(|| match survey.zones.len() + survey.missing.len() {
+            all if all == passing.len() => Finding::ok(format!("{all} of {all} zones pass their own checks")),
+            _ => Finding::ok(format!("The own checks of {} pass", named_zones(&passing))),
         }));
         let findings = by_check
             .into_iter()
@@ -150,6 +162,7 @@ mod tests {
             checks,
             zones: Vec::new(),
             checks_itself: true,
+            has_codes: true,
             unchecked_zones: Vec::new(),
         };
         report.add_zones(&Survey { zones, missing });
@@ -164,7 +177,7 @@ mod tests {
         ];
         let (verdict, lines) = merged(vec![], zones, vec![]);
         assert_eq!(verdict, Verdict::Failed);
-        assert_eq!(lines, ["1 of 2 zones pass their own checks", "In zone east: It is broken"]);
+        assert_eq!(lines, ["The own checks of zone west pass", "In zone east: It is broken"]);
     }
 
     #[test]
@@ -174,6 +187,8 @@ mod tests {
         assert_eq!(merged(known, east(), vec![]).1, ["web in east is offline"]);
         let unaware = check("connections", Verdict::Ok, "All are connected");
         assert_eq!(merged(unaware, east(), vec![]).1, ["In zone east: web is offline"]);
+        let harmless = Finding::new(Verdict::Warning, "Calls still work", "").code(Code::ProxiesCutOff);
+        assert_eq!(merged(Check::all("connections", vec![harmless]).collect(), east(), vec![]).0, Verdict::Warning);
         let full = || check("disk", Verdict::Failed, "The disk is full");
         let both = merged(full(), vec![zone("east", vec![], full())], vec![]).1;
         assert_eq!(both, ["The disk is full", "In zone east: The disk is full"], "these are two disks");

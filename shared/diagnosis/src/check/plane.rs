@@ -10,7 +10,7 @@ use ursa_model::Timestamp;
 use ursa_pki::Bundle;
 
 use super::Check;
-use crate::{Finding, Verdict, listed};
+use crate::{Finding, Subject, Verdict, listed};
 
 /// Warn when the store uses this percentage of its limit.
 const ALMOST_FULL: u64 = 80;
@@ -92,7 +92,7 @@ pub fn members(cluster: &ClusterView) -> Vec<Finding> {
     let problem = |member: &MemberView| {
         let MemberView { id, address, .. } = member;
         let message = format!("Node {id} at {address} has a problem: {}", member.fault().unwrap_or_default());
-        Finding::new(Verdict::Warning, message, advice)
+        Finding::new(Verdict::Warning, message, advice).about(Subject::named("Node", &id.to_string()))
     };
     // The check of the disk reports a full disk of this node.
     let has_problem = |member: &MemberView| member.problem.is_some() && !(member.this_node && cluster.disk_refuses.is_some());
@@ -176,13 +176,13 @@ pub fn expiry(what: &str, left: i64, notice: i64, advice: &str) -> Finding {
 /// Checks when the certificate of the responding node expires. `now` is in seconds since 1970.
 pub fn certificate(cluster: &ClusterView, now: i64) -> Vec<Finding> {
     let advice = "Make a new one with `global-cp pki node`, and replace the old one";
-    let what = "The certificate of the node that answers";
-    let judge = |ends: i64| expiry(what, ends.saturating_sub(now), CERTIFICATE_NOTICE, advice);
+    let what = format!("The certificate of node {}", cluster.node_id);
+    let judge = |ends: i64| expiry(&what, ends.saturating_sub(now), CERTIFICATE_NOTICE, advice);
     Vec::from_iter(cluster.certificate_ends.map(judge))
 }
 
 /// Finds the CAs of the control plane's own certificates that expire soon.
-fn authority(pem: &str, now: i64) -> Vec<Finding> {
+pub fn authority(pem: &str, now: i64) -> Vec<Finding> {
     let Ok(bundle) = Bundle::parse(pem) else { return Vec::new() };
     let what = "The CA of the control plane's certificates";
     let advice = "Give the control plane a new CA, then `ursactl login`";

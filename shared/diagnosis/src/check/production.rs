@@ -21,6 +21,8 @@ pub struct Settings {
     pub anonymous_reads: bool,
     /// Whether a global control plane accepts zones without a token.
     pub accepts_any_zone: bool,
+    /// Whether a global control plane lacks a receiver that gets all alarms.
+    pub lacks_receiver: bool,
     /// Whether Kubernetes stores the resources, so that the node has no data of its own.
     pub in_kubernetes: bool,
     /// Whether the data is encrypted with a key that is not in the data folder.
@@ -53,6 +55,10 @@ pub fn of_plane(state: &PlaneState, now: Timestamp) -> Vec<Finding> {
             message,
             "Give each zone a token, and remove `kds.require_zone_token: false`",
         )
+    }));
+    found.extend(state.settings.lacks_receiver.then(|| {
+        let advice = "Add one to `notifications.receivers`, without `meshes`, `namespaces` and `services`";
+        Finding::new(Verdict::Warning, "No receiver of notifications gets all alarms", advice)
     }));
     if state.settings.in_kubernetes {
         return found;

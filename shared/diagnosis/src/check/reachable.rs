@@ -33,7 +33,7 @@ pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
                 listed(&proxies)
             ),
             "Compare its name and port with `ursactl get services`. `name` is the service's short name, and `namespace` is a field of its own",
-        )
+        ).about(crate::Subject::mesh(&mesh))
     };
     unmatched.into_iter().map(finding).collect()
 }

@@ -6,7 +6,7 @@ use ursa_api::tokens::{TokenInfo, TokenKind, TokenState};
 use ursa_pki::token::{Kind, Summary};
 
 use super::plane::expiry;
-use crate::{Finding, Verdict};
+use crate::{Finding, Subject, Verdict};
 
 const DAY: i64 = 86_400;
 /// The earliest warning comes this many seconds before a token expires.
@@ -76,7 +76,7 @@ pub fn findings(tokens: &[TokenInfo], now: i64) -> Vec<Finding> {
                     .to_owned(),
             ),
         };
-        expiry(&what, token.expires_at.saturating_sub(now), notice(token), &advice)
+        expiry(&what, token.expires_at.saturating_sub(now), notice(token), &advice).about(Subject::named("Token", &token.id).in_mesh(&token.mesh))
     };
     tokens.iter().map(finding).filter(|finding| finding.verdict > Verdict::Ok).collect()
 }
@@ -91,7 +91,7 @@ pub fn leaked_key(kind: Kind, mesh: &str) -> Finding {
         Verdict::Failed,
         format!("A leaked key of {kind} tokens{place} is still accepted, and no such token is renewed"),
         format!("Issue new tokens, and run `ursactl token rotate-key {kind}{flag} --finish`"),
-    )
+    ).about(Subject::named("SigningKey", &kind.to_string()).in_mesh(mesh))
 }
 
 #[cfg(test)]

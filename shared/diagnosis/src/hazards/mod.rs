@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ursa_model::{Kind, Resource, kind::mesh::closes_guards};
 use ursa_policy::{Policy, policy::GUARD_KINDS, select::is_shadow};
 
-use crate::{Evidence, Finding, Verdict};
+use crate::{Evidence, Finding, Subject, Verdict};
 
 mod authorization;
 mod effect;
@@ -29,7 +29,7 @@ pub(crate) use ports::{Denials, Entrance, Port, checks_tokens, is_http};
 pub(crate) use production::for_production;
 pub use survey::Survey;
 
-/// Maximum number of findings of one check.
+/// Maximum number of findings about the write of a Mesh.
 const MAX_FINDINGS: usize = 20;
 /// The kinds that can have a guard.
 const GUARDS: [Kind; 3] = [Kind::MeshJWT, Kind::MeshTrafficPermission, Kind::MeshHTTPRoute];
@@ -104,7 +104,7 @@ fn with_title(found: Vec<Finding>, resource: &Resource, survey: &Survey) -> Vec<
             survey.mesh,
             finding.message
         ),
-        ..finding
+        ..finding.about(Subject::of(resource))
     };
     harmful.map(title).collect()
 }
@@ -127,8 +127,8 @@ pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 4] {
                 .flat_map(|itself| titled(itself, &survey)),
         );
         plain.extend(of_kind(Kind::MeshTLS));
-        plain.extend(identities::idle_permissions(&survey));
-        plain.extend(plain_text::without_identity(&survey));
+        let of_mesh = identities::idle_permissions(&survey).into_iter().chain(plain_text::without_identity(&survey));
+        plain.extend(of_mesh.map(|finding| finding.about(Subject::mesh(mesh))));
         ids.extend(of_kind(Kind::MeshIdentity));
         for stored in effect::OF_HTTP.into_iter().flat_map(|kind| survey.list(kind)) {
             idle.extend(with_title(effect::without_http(&stored, &survey), &stored, &survey));
@@ -141,16 +141,8 @@ pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 4] {
             ));
         }
     }
-    [("guards", guards), ("plain-text", plain), ("spiffe-ids", ids), ("no-effect", idle)].map(|(name, found)| (name, worst(found)))
-}
-
-/// Keeps the worst findings, and counts the others in one more finding.
-fn worst(mut found: Vec<Finding>) -> Vec<Finding> {
-    found.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
-    let rest = found.split_off(found.len().min(MAX_FINDINGS));
-    found.extend(rest.first().map(|next| {
-        let message = format!("There are {} more findings of this kind", rest.len());
-        Finding::new(next.verdict, message, "Fix those above, and check again")
-    }));
-    found
+    [("guards", guards), ("plain-text", plain), ("spiffe-ids", ids), ("no-effect", idle)].map(|(name, mut found)| {
+        found.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
+        (name, found)
+    })
 }

@@ -70,6 +70,7 @@ pub(crate) fn void_checks(evidence: &Evidence) -> Vec<crate::Finding> {
             let mut distinct = online.filter(|proxy| workloads.insert(crate::evidence::caller(proxy)));
             found.extend(distinct.find_map(|proxy| {
                 let authorizer = Authorizer::new(&check, &survey, state.zone(&proxy))?;
+                let subject = crate::Subject::named(Kind::Workload.name(), proxy.workload()).in_mesh(mesh);
                 let caller = Arc::new(Parsed::parse(proxy).ok()?);
                 let call = Call {
                     state: &state,
@@ -79,7 +80,7 @@ pub(crate) fn void_checks(evidence: &Evidence) -> Vec<crate::Finding> {
                     is_check: true,
                 };
                 let refusal = follow(&call, &caller, &authorizer).filter(|obstacle| obstacle.voids_check)?.finding;
-                Some(crate::Finding::new(Verdict::Failed, refusal.message, refusal.advice))
+                Some(crate::Finding::new(Verdict::Failed, refusal.message, refusal.advice).about(subject))
             }));
         }
     }

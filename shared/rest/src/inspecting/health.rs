@@ -1,11 +1,14 @@
 //! Runs the health checks of a control plane: for `GET /_health`, and in a zone for the global control plane. Both get their findings from
 //! the same functions, so the global control plane shows what the zone shows.
 
-use futures::future::{OptionFuture, join, join3};
+use std::time::Duration;
+
+use futures::future::{OptionFuture, join, join4};
+use ursa_api::applied::Applied;
 use ursa_backend::{Backend, Freshness};
 use ursa_diagnosis::{
-    Evidence, Finding, Verdict,
-    check::{self, Check, Report, ZoneChecks, plane, production},
+    Code, Evidence, Finding, Verdict,
+    check::{self, Check, Report, ZoneChecks, of_events, plane, production, up_to_date},
     incident, service_calls,
     services::Services,
 };
@@ -20,6 +23,10 @@ use ursa_traffic::Query;
 use super::evidence::{collect, gather, judge};
 use super::lost;
 use crate::base::{Answer, Error, ok};
+use crate::reading::{
+    in_effect::{Changes, until_run},
+    stored,
+};
 use crate::routing::{Call, Route};
 use crate::{PlaneSource, routes};
 
@@ -68,7 +75,7 @@ pub async fn health_evidence(
 ) -> Result<Evidence, Error> {
     let mut evidence = collect(backend, catalog, here, mesh, calls).await?;
     if let Some(events) = backend.events() {
-        for (reason, age) in ursa_diagnosis::OBJECT_EVENTS {
+        for (reason, age) in ursa_diagnosis::OBJECT_EVENTS.into_iter().chain(of_events::REASONS) {
             let since = Timestamp(evidence.now.0.saturating_sub(age));
             let found = lost::read(&*events, "", reason, since, MAX_OBJECT_EVENTS).await?;
             evidence.object_events.extend(found);
@@ -90,13 +97,24 @@ async fn report(call: &Call, mesh: Option<&str>) -> Result<Report, Error> {
         let mesh = mesh.map(str::to_owned);
         Survey::<ZoneChecks>::ask(&*zones, Question::Checks { mesh }).await
     });
-    let (report, own, zones) = join3(
+    let newest = call.catalog.durable.at_global();
+    let (report, own, zones, running) = join4(
         of_mesh(&*api.backend, &call.catalog, api.site.zone_name(), mesh),
         OptionFuture::from(api.plane.as_ref().map(|state| state())),
         OptionFuture::from(zones),
+        Box::pin(until_run(call, Changes::UpTo(newest), Duration::ZERO)),
     )
     .await;
     let mut report = report?;
+    report.extend(Check::all("configuration", up_to_date::refusing(&running, mesh)));
+    if api.site.is_global() {
+        let applied = Applied {
+            revision: newest.revision,
+            zones: stored::until_stored(call, newest, Duration::ZERO).await,
+            ..Applied::default()
+        };
+        report.extend(Check::all("changes", up_to_date::changes(&applied)));
+    }
     if let Some(own) = &own {
         report.add_own(plane::of(own, Timestamp::now()));
     }
@@ -131,7 +149,7 @@ pub async fn zone_checks(backend: &dyn Backend, state: &PlaneSource, zone: &str,
         Err(error) => {
             let message = format!("The proxies and policies could not be checked: {}", error.title());
             let unknown = Finding::new(Verdict::Unknown, message, "The log of the zone control plane says why");
-            checks.own.extend(Check::all("mesh", vec![unknown]));
+            checks.own.extend(Check::all("mesh", vec![unknown.code(Code::ZoneChecks)]));
         }
     }
     checks

@@ -1,40 +1,33 @@
 //! Finds meshes whose initial policies still have the limits of earlier versions or of Kuma, and offers those of a new mesh.
 use serde_json::{Map, Value};
-use ursa_diagnosis::Finding;
+use ursa_policy::defaults::CONNECTION_LIMIT;
 
-use super::{Facts, retries::offer_update};
-use crate::resource::written;
-
-pub(super) const NAME: &str = "limits";
-pub(super) const BREAKERS: &str = "/meshcircuitbreakers?name=mesh-circuit-breaker-all-";
-pub(super) const TIMEOUTS: &str = "/meshtimeouts?name=mesh-timeout-";
-
-/// The connection limits of a new mesh. A test compares the value with `shared/policy/src/defaults.rs`.
-const CONNECTION_LIMIT: u32 = 1_000_000;
+use super::retries::{offer_update, written};
+use crate::Finding;
 
 type Conf = Map<String, Value>;
 
 /// Returns a warning for each initial policy with old limits, with the command that updates it. Values that a user has changed stay.
-pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
-    let offers = |path, prefix, problem, update: &dyn Fn(&mut Conf)| {
-        let offer = |policy: &Value| offer_update(facts, policy, prefix, problem, &updated(policy, update)?);
-        Vec::from_iter(facts.items(path).iter().filter_map(offer))
+pub fn old_defaults(breakers: &[Value], timeouts: &[Value]) -> Vec<Finding> {
+    let offers = |policies: &[Value], prefix, problem, update: &dyn Fn(&mut Conf)| {
+        let offer = |policy: &Value| offer_update(policy, prefix, problem, &updated(policy, update)?);
+        Vec::from_iter(policies.iter().filter_map(offer))
     };
     let limited = "has old limits: 1,024 connections or requests, or three retries at a time";
     let closes = "closes idle TCP connections, such as those of pools and subscribers";
     [
-        offers(BREAKERS, "mesh-circuit-breaker-all", limited, &lift_limits),
-        offers(TIMEOUTS, "mesh-timeout-to-all", closes, &|conf| {
+        offers(breakers, "mesh-circuit-breaker-all", limited, &lift_limits),
+        offers(timeouts, "mesh-timeout-to-all", closes, &|conf| {
             keep_idle_connections(conf, "1h0m0s")
         }),
-        offers(TIMEOUTS, "mesh-timeout-all", closes, &|conf| keep_idle_connections(conf, "2h0m0s")),
+        offers(timeouts, "mesh-timeout-all", closes, &|conf| keep_idle_connections(conf, "2h0m0s")),
     ]
     .concat()
 }
 
 /// Returns a copy of the policy in which `update` has changed the items for the whole mesh, or `None` if that changes nothing.
 fn updated(policy: &Value, update: &dyn Fn(&mut Conf)) -> Option<Value> {
-    let before = written(policy, Some(policy));
+    let before = written(policy);
     let mut after = before.clone();
     let lists = after.get_mut("spec")?.as_object_mut()?.values_mut();
     for item in lists.filter_map(Value::as_array_mut).flatten() {
@@ -72,21 +65,18 @@ fn remove_old(conf: &mut Conf, field: &str, old: &Value) {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use ursa_diagnosis::Verdict;
 
     use super::*;
+    use crate::Verdict;
 
     fn policy(kind: &str, name: &str, list: &str, conf: &Value) -> Value {
         json!({"type": kind, "mesh": "shop", "name": name, "spec": {list: [{"default": conf}]}})
     }
 
     /// Returns the policy that the offered command applies.
-    fn offered(path: &'static str, policy: &Value) -> Option<Value> {
-        let facts = Facts {
-            answers: [(path, json!({"items": [policy]}))].into(),
-            ..Facts::default()
-        };
-        let found = old_defaults(&facts).pop()?;
+    fn offered(policy: &Value) -> Option<Value> {
+        let all = std::slice::from_ref(policy);
+        let found = old_defaults(all, all).pop()?;
         assert_eq!(found.verdict, Verdict::Warning);
         Some(serde_json::from_str(found.advice.split('\'').nth(1).unwrap()).unwrap())
     }
@@ -100,12 +90,11 @@ mod tests {
             json!({"maxConnections": 1_000_000, "maxRequests": 50}),
         );
         assert_eq!(
-            offered(BREAKERS, &breaker("mesh-circuit-breaker-all-shop", old.clone())),
+            offered(&breaker("mesh-circuit-breaker-all-shop", old.clone())),
             Some(new.clone())
         );
-        assert_eq!(offered(BREAKERS, &new), None);
-        assert_eq!(offered(BREAKERS, &breaker("own", old)), None);
-        assert!(include_str!("../../../../shared/policy/src/defaults.rs").contains("CONNECTION_LIMIT: u32 = 1_000_000;"));
+        assert_eq!(offered(&new), None);
+        assert_eq!(offered(&breaker("own", old)), None);
     }
 
     #[test]
@@ -116,8 +105,8 @@ mod tests {
         ] {
             let with = |idle: &str| policy("MeshTimeout", name, list, &json!({"idleTimeout": idle, "connectionTimeout": "1s"}));
             let new = policy("MeshTimeout", name, list, &json!({"connectionTimeout": "1s"}));
-            assert_eq!(offered(TIMEOUTS, &with(old)), Some(new));
-            assert_eq!(offered(TIMEOUTS, &with("5m0s")), None);
+            assert_eq!(offered(&with(old)), Some(new));
+            assert_eq!(offered(&with("5m0s")), None);
         }
     }
 }

@@ -1,30 +1,33 @@
 //! Finds meshes that still have the default MeshRetry of earlier versions or of Kuma, which repeats requests that an application has answered.
-use std::path::Path;
-
 use serde_json::{Value, json};
-use ursa_diagnosis::{Finding, Verdict};
+use ursa_model::{
+    Kind,
+    labels::{self, DISPLAY_NAME, ZONE},
+};
+use ursa_policy::defaults::HTTP_RETRY_ON as RETRY_ON;
 
-use super::Facts;
-use crate::access::Access;
-use crate::resource::{DISPLAY_NAME, ZONE, label, meta, written};
+use crate::{Evidence, Finding, Subject, Verdict};
 
-pub(super) const NAME: &str = "retries";
+/// The end of an advice that is a shell command. A client appends the flags that select its control plane.
+pub const APPLY: &str = "| ursactl apply -f -";
 
-/// The `http.retryOn` conditions in the default MeshRetry of a new mesh. A test compares them with `shared/policy/src/defaults.rs`.
-const RETRY_ON: [&str; 9] = [
-    "Reset",
-    "ConnectFailure",
-    "RefusedStream",
-    "HttpMethodGet",
-    "HttpMethodHead",
-    "HttpMethodOptions",
-    "HttpMethodTrace",
-    "HttpMethodPut",
-    "HttpMethodDelete",
-];
+/// Returns the policies of a kind that may be initial policies, in the form of the REST API.
+pub(super) fn initial(evidence: &Evidence, kind: Kind) -> Vec<Value> {
+    let all = evidence.list(kind).into_iter().filter(|one| one.name().starts_with("mesh-"));
+    all.map(|one| json!({"type": kind.name(), "mesh": one.mesh(), "name": one.name(), "labels": one.labels, "spec": one.spec.value()}))
+        .collect()
+}
+
+/// Returns a policy without the fields and labels that the control plane adds.
+pub(super) fn written(policy: &Value) -> Value {
+    let mut own = policy["labels"].as_object().cloned().unwrap_or_default();
+    own.retain(|name, _| !labels::table::is_computed(name));
+    let fields = ["type", "mesh", "name", "spec"].map(|field| (field, policy[field].clone()));
+    fields.into_iter().chain((!own.is_empty()).then_some(("labels", Value::Object(own)))).collect()
+}
 
 /// Returns a warning for each mesh that has the old default policy, with the command that updates the policy.
-pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
+pub fn old_defaults(policies: &[Value]) -> Vec<Finding> {
     let finding = |policy: &Value| {
         let mut items = policy["spec"]["to"].as_array()?.iter();
         let problem =
@@ -34,27 +37,27 @@ pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
                     "retries 502, 503 and 504, which adds load to an overloaded service. Update it when all zones and proxies are upgraded"
                 }
             };
-        offer_update(facts, policy, "mesh-retry-all", problem, &updated(policy)?)
+        offer_update(policy, "mesh-retry-all", problem, &updated(policy)?)
     };
-    facts.items("/meshretries").iter().filter_map(finding).collect()
+    policies.iter().filter_map(finding).collect()
 }
 
 /// Returns a warning with the command that replaces `policy` by `updated`, if it is the initial policy whose name begins with `prefix`.
-pub(super) fn offer_update(facts: &Facts, policy: &Value, prefix: &str, problem: &str, updated: &Value) -> Option<Finding> {
-    let mesh = meta(policy).mesh;
-    let (name, stored_name) = (format!("{prefix}-{mesh}"), meta(policy).name);
-    if stored_name != name && label(policy, DISPLAY_NAME) != name {
+pub(super) fn offer_update(policy: &Value, prefix: &str, problem: &str, updated: &Value) -> Option<Finding> {
+    let [kind, mesh, stored_name] = ["type", "mesh", "name"].map(|field| policy[field].as_str().unwrap_or_default());
+    let (name, zone) = (format!("{prefix}-{mesh}"), policy["labels"][ZONE].as_str().unwrap_or_default());
+    if stored_name != name && policy["labels"][DISPLAY_NAME] != name {
         return None;
     }
-    let message = format!("{} {name} of mesh {mesh} {problem}", meta(policy).kind);
+    let message = format!("{kind} {name} of mesh {mesh} {problem}");
     // The stored name differs from the display name if the policy was synced from another control plane. Only the control plane that
     // created a policy can change it.
-    let advice = match (stored_name == name, label(policy, ZONE)) {
-        (true, _) => command(updated, &facts.access),
+    let advice = match (stored_name == name, zone) {
+        (true, _) => format!("printf %s {} {APPLY}", quoted(&updated.to_string())),
         (false, "") => "Run `ursactl check` at the global control plane: it prints the command that updates the policy".to_owned(),
         (false, zone) => format!("Run `ursactl check` at zone {zone}: it prints the command that updates the policy"),
     };
-    Some(Finding::new(Verdict::Warning, message, advice))
+    Some(Finding::new(Verdict::Warning, message, advice).about(Subject::named(kind, &name).in_mesh(mesh)))
 }
 
 /// Whether the `http` or `grpc` section of a MeshRetry retries on exactly these conditions.
@@ -74,7 +77,7 @@ fn earlier_conditions() -> Value {
 /// Returns a copy of the MeshRetry policy with the retry conditions that a new mesh gets by default, or `None` if the policy needs no
 /// update. The `http` or `grpc` section stays unchanged if the user has set its conditions or disabled its retries.
 fn updated(policy: &Value) -> Option<Value> {
-    let before = written(policy, Some(policy));
+    let before = written(policy);
     let mut after = before.clone();
     let items = after.pointer_mut("/spec/to")?.as_array_mut()?;
     for conf in items.iter_mut().filter_map(|item| item.get_mut("default")?.as_object_mut()) {
@@ -95,25 +98,8 @@ fn updated(policy: &Value) -> Option<Value> {
     (after != before).then_some(after)
 }
 
-/// A shell command that applies `policy` at the control plane that `access` names.
-fn command(policy: &Value, access: &Access) -> String {
-    let path = |path: Option<&Path>| path.map(|path| path.display().to_string());
-    let flags = [
-        ("--config", path(access.config.as_deref())),
-        ("--context", access.context.clone()),
-        ("--address", access.address.clone()),
-        ("--ca-file", path(access.ca_file.as_deref())),
-        // The token cannot come from standard input, because the command reads the policy from there.
-        ("--token-file", path(access.token_file.as_deref()).filter(|file| file != "-")),
-    ];
-    let flags: String = flags
-        .iter()
-        .filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(value.as_ref()?))))
-        .collect();
-    format!("printf %s {} | ursactl apply -f -{flags}", quoted(&policy.to_string()))
-}
-
-fn quoted(word: &str) -> String {
+/// Quotes a word for the shell.
+pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
@@ -131,14 +117,7 @@ mod tests {
     }
 
     fn findings(policy: &Value) -> Vec<Finding> {
-        old_defaults(&Facts {
-            answers: [("/meshretries", json!({"items": [policy]}))].into(),
-            access: Access {
-                context: Some("my global".into()),
-                ..Access::default()
-            },
-            ..Facts::default()
-        })
+        old_defaults(std::slice::from_ref(policy))
     }
 
     #[test]
@@ -149,7 +128,7 @@ mod tests {
         let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
         let output = String::from_utf8(output.stdout).unwrap();
         let (arguments, input) = output.split_once('\n').unwrap();
-        assert_eq!(arguments, "apply,-f,-,--context,my global,");
+        assert_eq!(arguments, "apply,-f,-,");
         let applied: Value = serde_json::from_str(input).unwrap();
         let conf = json!({"tcp": {"maxConnectAttempt": 5}, "http": {"numRetries": 3, "retryOn": RETRY_ON}});
         assert_eq!(applied, policy("mesh-retry-all-shop", &conf));
@@ -179,13 +158,5 @@ mod tests {
         copy["labels"] = json!({"kuma.io/display-name": "mesh-retry-all-shop", "kuma.io/origin": "global"});
         let [found] = findings(&copy).try_into().unwrap();
         assert!(found.advice.contains("at the global control plane"), "{found:?}");
-    }
-
-    #[test]
-    fn the_conditions_are_those_of_a_new_mesh() {
-        let source: String = include_str!("../../../../shared/policy/src/defaults.rs")
-            .split_whitespace()
-            .collect();
-        assert!(source.contains(&format!("=[\"{}\",];", RETRY_ON.join("\",\""))));
     }
 }
