@@ -6,6 +6,7 @@ use ursa_api::in_effect::InEffect;
 use ursa_ctl_client::client::{Answer, Client, runtime, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_runtime::lease::Deadline;
+use ursa_traffic::verdict::Assessment;
 
 use crate::kinds::part;
 use crate::terminal::{Progress, line, note};
@@ -26,7 +27,7 @@ pub(crate) enum Until {
 
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct Wait {
-    /// Wait until the proxies run the change, or only until the zones have it
+    /// Wait until the connected proxies run the change; `all` also waits for disconnected ones
     #[arg(long, value_name = "WHERE", num_args = 0..=1, default_missing_value = "proxies")]
     pub wait: Option<Until>,
     /// Maximum time to wait, such as 30s or 5m
@@ -82,11 +83,11 @@ impl Wait {
             let message = "the change is made, but this control plane has no zones to wait for: leave out `zones` after --wait";
             return has_zones.then_some(()).ok_or_else(|| Error::new(Exit::NotFound, message));
         }
-        if for_proxies(client, revision, deadline)? {
+        if for_proxies(client, revision, deadline, until)? {
             return Ok(());
         }
         let message = "What the proxies run is not known: the control plane is Kuma, or of an earlier version";
-        match has_zones {
+        match has_zones && until != Until::All {
             true => note(&format!("{message}.")),
             false => return Err(Error::new(Exit::NotFound, format!("the change is made. {message}"))),
         }
@@ -117,7 +118,7 @@ fn for_zones(client: &mut Client, revision: &str, deadline: Deadline, until: Unt
         let Some(Applied { zones, revision, .. }) = poll(client, "/zones/_applied", revision, deadline)? else {
             return Ok(false);
         };
-        let has_left = |zone: &ZoneState| until == Until::Proxies && !zone.applied && awaited.contains(&zone.name);
+        let has_left = |zone: &ZoneState| until != Until::Zones && !zone.applied && awaited.contains(&zone.name);
         awaited = Vec::from_iter(
             names(&zones, |zone| zone.is_pending() || has_left(zone))
                 .into_iter()
@@ -141,7 +142,7 @@ fn for_zones(client: &mut Client, revision: &str, deadline: Deadline, until: Unt
 }
 
 /// Waits until the affected proxies run a revision. Returns `false` if the control plane does not know what proxies run.
-fn for_proxies(client: &mut Client, revision: &str, deadline: Deadline) -> Result<bool> {
+fn for_proxies(client: &mut Client, revision: &str, deadline: Deadline, until: Until) -> Result<bool> {
     let (mut progress, mut earlier) = (Progress::default(), InEffect::default());
     let answer = loop {
         let Some(mut answer) = poll::<InEffect>(client, "/_in-effect", revision, deadline)? else {
@@ -149,11 +150,12 @@ fn for_proxies(client: &mut Client, revision: &str, deadline: Deadline) -> Resul
         };
         let has_waited = answer.is_pending();
         answer.keep_waiting(&earlier);
-        if !answer.is_pending() || deadline.has_passed() {
+        let assessment = answer.assessment();
+        let awaits_unreached = until == Until::All && matches!(assessment, Assessment::Unknown { .. });
+        if !(answer.is_pending() || awaits_unreached) || deadline.has_passed() {
             break answer;
         }
-        let first = answer.problems().into_iter().next().unwrap_or_default();
-        progress.show(&format!("{}; {first}", answer.summary()));
+        progress.show(&format!("{}; {assessment}", answer.summary()));
         if !has_waited {
             pause(deadline)?;
         }
@@ -164,10 +166,14 @@ fn for_proxies(client: &mut Client, revision: &str, deadline: Deadline) -> Resul
     for sentence in answer.problems().iter().chain(&answer.doubts()) {
         note(&format!("  {}", line(sentence)));
     }
-    let advice = match answer.is_pending() {
-        _ if !answer.is_late() => return Ok(true),
-        true => "delivery continues in the background, and `ursactl proxies` shows it",
-        false => {
+    let advice = match answer.assessment() {
+        Assessment::Unknown { .. } if until == Until::All => {
+            let message = "the change is stored, but some proxies may still run without it: connect or stop them, and disable a zone that is gone";
+            return Err(Error::new(Exit::Late, message));
+        }
+        Assessment::Good { .. } | Assessment::Unknown { .. } => return Ok(true),
+        Assessment::Bad { .. } if answer.is_pending() => "delivery continues in the background, and `ursactl proxies` shows it",
+        Assessment::Bad { .. } => {
             "correct or undo the change that they refuse; `ursactl proxies` shows the last revision that they ran, and `ursactl history` what followed"
         }
     };

@@ -210,4 +210,15 @@ async fn a_change_is_in_effect_only_where_envoy_runs_it() {
         true,
         &["In effect at 1 of 1 proxy."],
     );
+
+    // The proxies of a zone without its control plane keep letting callers in.
+    expect(apply(&clouds, &denial(), "=all").await, true, &["In effect at 1 of 1 proxy."]);
+    expect(ursactl(&clouds, "delete mtp shut --wait=all").await, true, &[]);
+    clouds.signal("west", Signal::SIGKILL).unwrap().wait().await.unwrap();
+    let is_offline = |(_, text): &(bool, String)| text.contains("Zone west is not connected");
+    wait::for_state("west is offline", async || ursactl(&clouds, "check").await, is_offline).await;
+    let doubt = ["In effect at 0 of 1 proxy.", "what the proxies of zone west run is not known"];
+    expect(apply(&clouds, &denial(), "=all --timeout 1s").await, false, &[]);
+    assert_eq!(calls(&callers[..1]).await, [true]);
+    expect(ursactl(&clouds, "delete mtp shut --wait").await, true, &doubt);
 }

@@ -1,8 +1,12 @@
 //! The response that shows which proxies run a revision, and the sentences in which every client reports it.
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use ursa_model::kind::dataplane_insight::LagCause;
 use ursa_questions::in_effect::{Lagging, Revisions, ZoneProxies};
+use ursa_questions::survey::Proxies;
 use ursa_traffic::picture::Missing;
+use ursa_traffic::verdict::{Assessment, Proof};
 
 /// Maximum number of proxies that [`InEffect::problems`] names.
 const MAX_NAMED: usize = 10;
@@ -24,9 +28,33 @@ pub struct InEffect {
     pub waiting_for: Vec<String>,
     /// The zones that cannot say what their proxies run, such as offline zones and zones of an older version.
     pub unknown: Vec<Missing>,
+    /// For each zone, the proxies that the change may affect, but that cannot be asked. They are not in `affected`. Releases before 0.6
+    /// lack this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreached: Option<BTreeMap<String, Proxies>>,
 }
 
 impl InEffect {
+    /// Says whether every proxy that the change may affect runs it, connected or not.
+    pub fn assessment(&self) -> Assessment {
+        match self.doubts().into_iter().next() {
+            _ if self.is_late() => Assessment::bad(self.problems().into_iter().next().unwrap_or_default()),
+            Some(doubt) => Assessment::unknown(doubt),
+            None => Assessment::of(Proof::Proxies(self.running)),
+        }
+    }
+
+    /// Removes the proxies that count as lagging from `unreached`, so that none counts twice.
+    pub fn count_once(&mut self) {
+        for zone in &self.zones {
+            if let Some(unreached) = self.unreached.as_mut().and_then(|all| all.get_mut(&zone.zone)) {
+                let before = unreached.names.len();
+                unreached.names.retain(|name| zone.lagging.iter().all(|proxy| proxy.name != *name));
+                unreached.count = unreached.count.saturating_sub(before - unreached.names.len());
+            }
+        }
+    }
+
     /// Whether a zone or a proxy is known to lack the change.
     pub fn is_late(&self) -> bool {
         self.running < self.affected || !self.waiting_for.is_empty()
@@ -65,11 +93,13 @@ impl InEffect {
             zone.lagging.extend(gone);
         }
         self.in_effect &= !self.is_late();
+        self.count_once();
     }
 
     /// Returns a sentence such as `In effect at 41 of 41 proxies`.
     pub fn summary(&self) -> String {
-        match self.affected {
+        let unreached: usize = self.unreached.iter().flatten().map(|(_, proxies)| proxies.count).sum();
+        match self.affected + unreached {
             0 if self.in_effect => "The change affects no connected proxy".to_owned(),
             0 => "No proxy is known to run the change".to_owned(),
             1 => format!("In effect at {} of 1 proxy", self.running),
@@ -105,12 +135,9 @@ impl InEffect {
     pub fn doubts(&self) -> Vec<String> {
         let zones = self.unknown.iter();
         let zones = zones.map(|Missing { zone, reason }| format!("what the proxies of zone {zone} run is not known: {reason}"));
-        let offline = self.zones.iter().filter(|zone| zone.offline.count > 0);
-        let offline = offline.map(|zone| {
-            format!(
-                "these proxies of zone {} are not connected, and get the change later: {}",
-                zone.zone, zone.offline
-            )
+        let offline = self.zones.iter().filter_map(|ZoneProxies { zone, offline, .. }| {
+            let proxies = self.unreached.as_ref().map_or(Some(offline), |all| all.get(zone))?;
+            (proxies.count > 0).then(|| format!("these proxies of zone {zone} are not connected, and get the change later: {proxies}"))
         });
         zones.chain(offline).collect()
     }
@@ -131,6 +158,16 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn only_disconnected_proxies_that_the_change_may_affect_leave_it_unknown() {
+        let offline = json!({"count": 1, "names": ["web-1"]});
+        for (unreached, summary, is_good) in [(json!({"east": offline}), "1 of 2", false), (json!({}), "1 of 1", true), (Value::Null, "1 of 1", false)] {
+            let answer = json!({"affected": 1, "running": 1, "zones": [{"zone": "east", "offline": offline}], "unreached": unreached});
+            let answer: InEffect = serde_json::from_value(answer).unwrap();
+            assert!(answer.summary().contains(summary) && answer.assessment().is_good() == is_good, "{answer:?}");
+        }
+    }
 
     #[test]
     fn a_peer_that_disconnects_while_it_is_late_is_still_waited_for() {

@@ -29,6 +29,7 @@ pub mod suggest;
 #[cfg(test)]
 mod tests;
 pub mod touching;
+pub mod unreached;
 pub mod why;
 
 pub use codes::{Code, Sent};

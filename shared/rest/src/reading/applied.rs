@@ -74,6 +74,12 @@ async fn of_proxies(call: Call) -> Answer<InEffect> {
     };
     let time = wait::time(&call, wait::WAIT_HEADER, "wait")?;
     let _place = time.map(|_| wait::permit(&call)).transpose()?;
-    let answer = in_effect::until_run(&call, changes, time.unwrap_or_default()).await;
-    ok(&answer)
+    let mut answer = in_effect::until_run(&call, changes, time.unwrap_or_default()).await;
+    let (catalog, only) = (call.catalog.clone(), (changes == Changes::Of(wanted)).then_some(wanted.revision));
+    let counted = tokio::task::spawn_blocking(move || {
+        answer.unreached = Some(ursa_diagnosis::unreached::of(&catalog, &answer, only));
+        answer.count_once();
+        answer
+    });
+    ok(&counted.await.map_err(|_| Error::internal("Could not count the proxies"))?)
 }
