@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::Result;
-use ursa_diagnosis::check::Report;
+use ursa_diagnosis::check::{Report, up_to_date::own_version};
 use ursa_diagnosis::health::{self, Health, State};
 use ursa_diagnosis::services::{self, Proxies, Services};
 use ursa_model::Timestamp;
@@ -88,7 +88,7 @@ impl Overview {
             let version = stream.version.clone().unwrap_or_default();
             Some(Connection {
                 open_since: open_since(&stream.connect_time, &stream.disconnect_time),
-                version: version.kuma_cp.map(|own| own.version).unwrap_or_default(),
+                version: version.kuma_cp.map(|own| own_version(&own.version).to_owned()).unwrap_or_default(),
                 refused: stream.status.total.responses_rejected.parse().unwrap_or(0),
                 ..Connection::default()
             })

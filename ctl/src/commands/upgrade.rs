@@ -228,7 +228,7 @@ impl Judge<'_> {
                     .any(|proxy| (label(proxy, labels::ENV) == labels::KUBERNETES) == in_kubernetes)
             };
             let holds = match condition {
-                Condition::Always => true,
+                Condition::Always | Condition::Own => true,
                 Condition::Kubernetes => runs(true),
                 Condition::Machines => runs(false),
                 Condition::Uses(any) => {
@@ -239,6 +239,7 @@ impl Judge<'_> {
                             self.lists.insert(kind, list(self.client, &format!("/{}", kind.descriptor().path))?);
                         }
                         let all = self.lists.get(&kind).into_iter().flatten();
+ let all = all.filter(|resource| !(note.conditions.contains(&Condition::Own) && is_initial(resource)));
                         for resource in all.filter(|resource| capability.is_used(&Labels::new(), resource.get("spec").unwrap_or(resource)))
                         {
                             found = true;
@@ -256,11 +257,22 @@ impl Judge<'_> {
     }
 }
 
+/// Whether a policy has the name of one that a new mesh gets.
+fn is_initial(policy: &Value) -> bool {
+    let (name, mesh) = (display_name(policy), policy["mesh"].as_str().unwrap_or_default());
+    name.starts_with("mesh-") && name.ends_with(&format!("-all-{mesh}"))
+}
+
 /// Wraps a text. Its first line begins with `mark`, and the others are indented as far.
 fn hanging(mark: &str, text: &str) -> String {
     let lines = wrap(&line(text), width().unwrap_or(120).saturating_sub(mark.len()).max(20));
     let indented = |(index, text): (usize, &String)| format!("{:<1$}{text}\n", if index == 0 { mark } else { "" }, mark.len());
     lines.iter().enumerate().map(indented).collect()
+}
+
+/// Formats a note as an item of a list, with its further lines indented.
+fn item(text: &str) -> String {
+    text.lines().enumerate().map(|(index, part)| hanging(if index == 0 { "  - " } else { "      " }, part)).collect()
 }
 
 impl Check {
@@ -311,11 +323,8 @@ impl Check {
             for note in all.iter().filter(|note| note.time == time) {
                 let names = if note.conditions.is_empty() { None } else { judge.concerns(note)? };
                 match names.or_else(|| self.all.then(BTreeSet::new)) {
-                    Some(names) if names.is_empty() => texts.push(hanging("  - ", &note.text)),
-                    Some(names) => texts.push(hanging(
-                        "  - ",
-                        &format!("{} Check whether this holds for: {}.", note.text, listed(&names)),
-                    )),
+                    Some(names) if names.is_empty() => texts.push(item(&note.text)),
+                    Some(names) => texts.push(item(&format!("{}\nCheck whether this holds for: {}.", note.text, listed(&names)))),
                     None => {}
                 }
             }

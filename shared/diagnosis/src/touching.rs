@@ -16,6 +16,8 @@ use ursa_state::Catalog;
 use crate::inspect;
 
 const SERVICES: [Kind; 3] = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService];
+/// The kinds that are about other calls, or that only observe calls.
+const ELSEWHERE: [Kind; 4] = [Kind::MeshPassthrough, Kind::MeshAccessLog, Kind::MeshMetric, Kind::MeshTrace];
 
 /// A service, with the proxies behind it that this control plane knows.
 pub struct CalledService {
@@ -43,6 +45,10 @@ impl CalledService {
         let spec = changed.spec.value();
         match (changed.kind().descriptor().policy, spec["to"].as_array()) {
             _ if ![self.resource.mesh(), ""].contains(&changed.mesh()) => false,
+            _ if ELSEWHERE.contains(&changed.kind()) => false,
+            (None, _) if [Kind::Dataplane, Kind::Workload].contains(&changed.kind()) => {
+                self.proxies.iter().any(|proxy| proxy.resource.workload() == changed.workload())
+            }
             (None, _) => !SERVICES.contains(&changed.kind()) || changed.display_name() == self.resource.display_name(),
             (Some(_), Some(to)) if to.iter().any(|item| self.is_destination(item)) => true,
             (Some(_), Some(_)) if spec.get("rules").or(spec.get("from")).is_none() => false,
@@ -59,7 +65,12 @@ impl CalledService {
         let backends = rules.filter_map(|rule| rule["default"]["backendRefs"].as_array()).flatten();
         backends.chain([&item["targetRef"]]).any(|reference| {
             let mut labels = reference["labels"].as_object().into_iter().flatten();
-            reference["kind"] != self.resource.kind().name() || labels.all(|(name, value)| self.resource.label(name) == value.as_str())
+            if reference["kind"] != self.resource.kind().name() {
+                return reference["kind"] != Kind::MeshExternalService.name();
+            }
+            let names = [self.resource.name(), self.resource.display_name()];
+            let has_name = reference["name"].as_str().is_none_or(|name| names.contains(&name));
+            has_name && labels.all(|(name, value)| self.resource.label(name) == value.as_str())
         })
     }
 }

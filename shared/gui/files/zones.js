@@ -61,7 +61,7 @@ function ZoneFacts({ zone }) {
     ['Status', html`<${Health} of=${health} />`],
     ['Ingress', ingressOf(zone, health)],
     ['Connected', html`<${Ago} time=${last?.connectTime} />`],
-    ['Version', last?.version?.kumaCp?.version],
+    ['Version', last?.version?.kumaCp?.version?.split('.ursa.').at(-1)],
     ['Known since', html`<${Ago} time=${zone.creationTime} />`],
   ]} />`;
 }

@@ -2,6 +2,7 @@
 //!
 //! A note is a paragraph, an item of a list, or a row of a table. A comment in it, `<!-- if CONDITION... -->`, says whom it concerns; all
 //! conditions must hold. A condition is `always`, `kubernetes`, `machines`, or paths of the table of capabilities with commas between them.
+//! The condition `own` leaves out the initial policies of meshes.
 use ursa_model::capabilities::{self, Capability, Release};
 
 const PAGE: &str = include_str!("notes.txt");
@@ -21,6 +22,8 @@ pub(super) enum Condition {
     Kubernetes,
     /// A proxy runs on a machine.
     Machines,
+    /// The initial policies of meshes do not count for [`Condition::Uses`].
+    Own,
     /// A resource has one of these kinds or fields.
     Uses(Vec<Capability>),
 }
@@ -28,7 +31,7 @@ pub(super) enum Condition {
 #[derive(Debug, PartialEq)]
 pub(super) struct Note {
     pub(super) time: Time,
-    /// The note as plain text.
+    /// The note as plain text. A table's row has one line for each cell.
     pub(super) text: String,
     /// The conditions. A note without any is shown only on request.
     pub(super) conditions: Vec<Condition>,
@@ -36,6 +39,7 @@ pub(super) struct Note {
 
 fn condition(word: &str) -> Condition {
     match word {
+        "own" => Condition::Own,
         "always" => Condition::Always,
         "kubernetes" => Condition::Kubernetes,
         "machines" => Condition::Machines,
@@ -63,7 +67,7 @@ fn note(time: Time, text: &str) -> Note {
     let (conditions, after) = rest.split_once(" -->").unwrap_or_default();
     Note {
         time,
-        text: plain(&format!("{before}{after}")),
+        text: Vec::from_iter(format!("{before}{after}").lines().map(plain)).join("\n"),
         conditions: conditions.split_whitespace().map(condition).collect(),
     }
 }
@@ -90,7 +94,7 @@ fn parse(section: &str) -> Vec<Note> {
                     let (first, rest) = title.split_at_checked(1).unwrap_or_default();
                     format!("{}{rest}: {}.", first.to_uppercase(), cell.trim_end_matches('.'))
                 });
-                notes.push(note(time, &Vec::from_iter(parts).join(" ")));
+                notes.push(note(time, &Vec::from_iter(parts).join("\n")));
             }
         } else if !block.ends_with(':') {
             let mut texts: Vec<String> = Vec::new();
@@ -151,7 +155,7 @@ mod tests {
         let wanted = [
             (
                 Time::Before,
-                "If you have: a Pod. What to do: Wait.".to_owned(),
+                "If you have: a Pod.\nWhat to do: Wait.".to_owned(),
                 vec![Condition::Kubernetes],
             ),
             (Time::After, "Look, and see.".to_owned(), vec![Condition::Always]),

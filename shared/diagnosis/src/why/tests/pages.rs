@@ -53,6 +53,8 @@ fn a_policy_for_another_service_does_not_touch_this_one() {
     let named = |name| json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}});
     for (name, expected) in [("backend", true), ("cart", false)] {
         assert_eq!(touches(Kind::MeshTimeout, json!({"to": [{"targetRef": named(name)}]})), expected);
+        let by_name = json!({"to": [{"targetRef": {"kind": "MeshService", "name": name}}]});
+        assert_eq!(touches(Kind::MeshTimeout, by_name), expected);
         let route = json!({"to": [{"targetRef": named("old"), "rules": [{"default": {"backendRefs": [named(name)]}}]}]});
         assert_eq!(touches(Kind::MeshHTTPRoute, route), expected);
         let permission = json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": name}}, "rules": []});
