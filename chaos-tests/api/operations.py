@@ -189,6 +189,8 @@ def acknowledge(plane: Plane) -> None:
     if (shown := of_zone()["acknowledged"])["by"] or shown["comment"]:
         failures.add(f"GET /alarms shows {shown} without a token")
     plane.call("POST /alarms/{id}/_unacknowledge", id=alarm)
+    silence = plane.call("POST /alarms/_silences", plane.example("POST /alarms/_silences"))
+    plane.call("DELETE /alarms/_silences/{id}", id=silence["id"])
     plane.call("POST /alarms/_test")
 
 

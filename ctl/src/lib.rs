@@ -237,7 +237,7 @@ impl Command {
             | Self::Gui(gui::Gui { access, .. })
             | Self::Types(get::Types { access })
             | Self::Version(Version { access, .. }) => access,
-            Self::Alarms(alarms) => alarms.access(),
+            Self::Alarms(alarms) => alarms.access(early.mesh.clone()),
             Self::Token(token) => token.access(),
             Self::Zone(zone) => zone.access(),
             Self::Cluster(cluster) => cluster.access(),

@@ -1,7 +1,8 @@
 //! Checks that `docs/reference/ursactl.md` ends with the program's help. With `UPDATE_DOCS=1`, the test rewrites that part. The same holds for
-//! the upgrade notes, and for the table of labels.
+//! the upgrade notes, and for the tables of labels and of findings.
 use std::path::Path;
 
+use ursa_diagnosis::{Code, Sent};
 use ursa_model::labels::table::{self, Rule, Writer};
 
 const BEGIN: &str = "<!-- From here on written by ctl/tests/documentation.rs -->\n";
@@ -63,4 +64,24 @@ fn the_manual_has_the_table_of_labels() {
         page == wanted,
         "the table of labels has changed: UPDATE_DOCS=1 cargo test -p ursactl --test documentation"
     );
+}
+
+#[test]
+fn the_manual_has_the_codes_of_findings() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join("docs/reference/findings.md");
+    let page = std::fs::read_to_string(&path).unwrap();
+    let mut wanted = page.split_once(BEGIN).unwrap().0.to_owned() + BEGIN + "\n| code | meaning | sent |\n|---|---|---|\n";
+    for code in Code::ALL {
+        let sent = match code.sent() {
+            Sent::Failures => "failures".to_owned(),
+            Sent::Warnings => "all".to_owned(),
+            Sent::AsWarning => "as warnings".to_owned(),
+            Sent::Never(reason) => format!("no: {reason}"),
+        };
+        wanted += &format!("| `{}` | {} | {sent} |\n", code.name(), code.meaning());
+    }
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return std::fs::write(&path, wanted).unwrap();
+    }
+    assert!(page == wanted, "the codes have changed: UPDATE_DOCS=1 cargo test -p ursactl --test documentation");
 }

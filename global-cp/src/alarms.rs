@@ -8,7 +8,7 @@
 //! - The store holds which alarms are open, and what each receiver has accepted. So a new leader neither repeats nor forgets a message.
 //! - A message is recorded after it was sent. If the leader dies between the two, the message is sent twice.
 //! - Each receiver has a task of its own, and nothing else waits for that task.
-//! - Without a receiver and without an acknowledged alarm, nothing runs in the background.
+//! - Without a receiver, a silence and an acknowledged alarm, nothing runs in the background.
 
 mod delivery;
 mod ledger;
@@ -17,18 +17,19 @@ mod problems;
 mod receiver;
 mod routes;
 mod settings;
+mod silences;
 #[cfg(test)]
 mod tests;
 mod tracker;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use futures::future::join3;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 use ursa_backend::{Backend, Freshness};
-use ursa_diagnosis::{Finding, Verdict};
+use ursa_diagnosis::{Finding, Subject, Verdict, listed};
 use ursa_model::{Kind, Timestamp};
 use ursa_plane::{Host, Plane};
 use ursa_questions::{question::Question, survey::Survey};
@@ -37,7 +38,7 @@ use ursa_runtime::{CancellationToken, heartbeat, tasks::OnExit};
 use ursa_state::{Catalog, Changeset, RequestId, Revision, View};
 
 pub use self::settings::Notifications;
-use self::{delivery::Delivery, ledger::Ledger, problems::Observation, receiver::Receiver, tracker::Tracker};
+use self::{delivery::Delivery, ledger::Ledger, problems::{NodeReport, Observation}, receiver::Receiver, settings::Selectors, tracker::Tracker};
 
 /// Maximum number of attempts to change the ledger while others change it too.
 const MAX_ATTEMPTS: usize = 32;
@@ -80,7 +81,7 @@ pub(crate) fn start(host: &Host, node: u64, settings: &Notifications, gui: &str)
         });
     }
     let store = host.plane.store.clone();
-    host.add_check("notifications", move || failing_receivers(&store.view()));
+    host.add_check("notifications", move || failing_receivers(Ledger::read(&store.view())));
     host.add_routes(routes::routes(&alarms));
     host.tasks.spawn("alarms", OnExit::Shutdown, |cancel| async move {
         cancel.run_until_cancelled(Box::pin(alarms.track(&cancel))).await;
@@ -90,13 +91,21 @@ pub(crate) fn start(host: &Host, node: u64, settings: &Notifications, gui: &str)
     Ok(())
 }
 
-fn failing_receivers(view: &View) -> Vec<Finding> {
+fn failing_receivers(ledger: Result<Ledger, Error>) -> Vec<Finding> {
     let advice = "Ursa keeps trying. Check `notifications.receivers` of the global control plane, then run `ursactl alarms test`";
-    let finding = |(name, why)| Finding::new(Verdict::Warning, format!("Notifications do not reach {name}: {why}"), advice);
-    match Ledger::read(view) {
-        Ok(ledger) => ledger.failures.into_iter().map(finding).collect(),
-        Err(error) => vec![Finding::new(Verdict::Unknown, error.title(), "")],
-    }
+    let ledger = match ledger {
+        Ok(ledger) => ledger,
+        Err(error) => return vec![Finding::new(Verdict::Unknown, error.title(), "")],
+    };
+    let failing = ledger.failures.iter().map(|(name, why)| {
+        Finding::new(Verdict::Warning, format!("Notifications do not reach {name}: {why}"), advice).about(Subject::named("Receiver", name))
+    });
+    let all: BTreeSet<String> = ledger.nodes.values().flat_map(|node| node.receivers.clone()).collect();
+    let lacking = ledger.nodes.iter().filter(|(_, node)| node.receivers != all).map(|(id, node)| {
+        let message = format!("While node {id} leads, nothing is sent to {}", listed(all.difference(&node.receivers)));
+        Finding::new(Verdict::Warning, message, "Give all nodes the same `notifications.receivers`").about(Subject::named("Node", &id.to_string()))
+    });
+    failing.chain(lacking).collect()
 }
 
 impl Alarms {
@@ -108,13 +117,13 @@ impl Alarms {
     async fn observe(&self, catalog: &Catalog) -> Result<Observation, Error> {
         let zones = self.plane.respondent().ok_or_else(|| Error::try_later("this node is starting"))?;
         let (evidence, own, zones) = Box::pin(join3(
-            ursa_rest::health_evidence(&self.plane, catalog, None, None, None),
+            ursa_rest::health_evidence(&self.plane, catalog, None, None, Some(ursa_traffic::Query::default())),
             (self.own_state)(),
             Survey::ask(&*zones, Question::Checks { mesh: None }),
         ))
         .await;
-        let evidence = evidence?;
-        let observed = tokio::task::spawn_blocking(move || Observation::of(&evidence, &own, &zones)).await;
+        let (evidence, nodes) = (evidence?, Ledger::read(&catalog.durable)?.nodes);
+        let observed = tokio::task::spawn_blocking(move || Observation::of(&evidence, &own, &zones, nodes)).await;
         observed.map_err(|_| Error::internal("Could not judge the health"))
     }
 
@@ -140,15 +149,15 @@ impl Alarms {
         Err(Error::try_later("the alarms change too quickly"))
     }
 
-    fn receiver_names(&self) -> Vec<&str> {
-        self.receivers.iter().map(|receiver| receiver.name.as_str()).collect()
+    fn selectors(&self) -> Selectors {
+        self.receivers.iter().map(|receiver| (receiver.name.clone(), receiver.selector.clone())).collect()
     }
 
     /// Opens and resolves alarms, at each interval and at once after a rollback. Returns when the store shuts down.
     async fn track(&self, cancel: &CancellationToken) {
         let mut views = self.plane.store.subscribe_to(&[Kind::Config, Kind::Rollout]);
         let mut ticker = heartbeat::every(self.interval, cancel);
-        let (mut leading, mut of_store) = (None, Tracker::new(self.settle));
+        let (mut leading, mut of_store) = (None, Tracker::new(self.settle, self.selectors()));
         let mut has_failed = false;
         let has_work = |view: &View| !self.receivers.is_empty() || Ledger::is_stored(view);
         while views.wait_for(has_work).await.is_ok() {
@@ -163,7 +172,7 @@ impl Alarms {
             let seen = Observation::of_store(self.node, failure.as_ref());
             self.unstored.send_modify(|ledger| {
                 of_store.advance(ledger, &seen, Timestamp::now());
-                ledger.prune(&self.receiver_names(), Timestamp::now());
+                ledger.prune(&self.selectors(), Timestamp::now());
             });
             // A corrected rollout can replace a rolled back one before the next interval.
             let rolled_back = async { views.wait_for(|view| problems::last_rollback(view) > rollback).await.is_ok() };
@@ -174,24 +183,30 @@ impl Alarms {
         }
     }
 
-    /// Updates the ledger if this node leads. At another node, it only checks that there is a leader. `leading` has the tracker of a term.
+    /// Stores this node's report, and updates the alarms if this node leads. `leading` has the tracker of a term.
     async fn pass(&self, leading: &mut Option<(u64, Tracker)>) -> Result<(), Error> {
+        let own = (self.own_state)().await;
+        let report = NodeReport::new(self.selectors().into_keys().collect(), &own, Timestamp::now());
+        let members = Vec::from_iter(own.cluster.iter().flat_map(|cluster| &cluster.members).map(|member| member.id));
+        let add_report = |ledger: &mut Ledger| {
+            ledger.report(self.node, &report, &members);
+            Ok(())
+        };
+        self.update(ACTOR, add_report).await?;
         let catalog = self.catalog(Freshness::Linearizable).await?;
         let Some((_, term)) = self.plane.lead().await else { return Ok(()) };
         leading.take_if(|(known, _)| *known != term);
-        let (_, tracker) = leading.get_or_insert_with(|| (term, Tracker::new(self.settle)));
+        let (_, tracker) = leading.get_or_insert_with(|| (term, Tracker::new(self.settle, self.selectors())));
         let has_receivers = !self.receivers.is_empty();
         let seen = match has_receivers || Ledger::read(&catalog.durable)?.open().next().is_some() {
             true => Some(self.observe(&catalog).await?),
             false => None,
         };
         let advance = |ledger: &mut Ledger| {
-            match &seen {
-                Some(seen) if has_receivers => tracker.advance(ledger, seen, Timestamp::now()),
-                Some(seen) => tracker.follow(ledger, seen, Timestamp::now()),
-                None => {}
+            if let Some(seen) = &seen {
+                tracker.advance(ledger, seen, Timestamp::now());
             }
-            ledger.prune(&self.receiver_names(), Timestamp::now());
+            ledger.prune(&self.selectors(), Timestamp::now());
             Ok(())
         };
         self.update(ACTOR, advance).await.map(drop)

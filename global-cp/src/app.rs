@@ -46,6 +46,7 @@ pub fn run(config: Config, gui: GuiFiles) -> BoxFuture<'static, Result<ExitStatu
         };
         let (mut host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
         host.production.accepts_any_zone = !config.kds.require_zone_token;
+        host.production.lacks_receiver = config.notifications.lacks_receiver();
         let starting = Box::pin(serve(&host, &config, gui, serving));
         host.run_from(starting, config.shutdown_grace).await
     })

@@ -7,13 +7,21 @@ use hyper::{Request, Response, body::Incoming, server::conn::http1, service::ser
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::{net::TcpListener, task::JoinSet, time::Instant};
+
+/// What a webhook has got, and what it refuses.
+#[derive(Default)]
+struct State {
+    documents: Vec<Value>,
+    times: Vec<Instant>,
+    refusal: Option<(String, u32)>,
+}
 
 /// A running webhook. Dropping it stops the server.
 pub struct Webhook {
     /// The URL to post to.
     pub url: String,
-    documents: Arc<Mutex<Vec<Value>>>,
+    state: Arc<Mutex<State>>,
     _server: JoinSet<()>,
 }
 
@@ -25,8 +33,8 @@ impl Webhook {
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}/hook", listener.local_addr().expect("the listener is bound"));
-        let documents = Arc::<Mutex<Vec<Value>>>::default();
-        let (mut server, recorded) = (JoinSet::new(), documents.clone());
+        let state = Arc::<Mutex<State>>::default();
+        let (mut server, recorded) = (JoinSet::new(), state.clone());
         server.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
@@ -37,7 +45,7 @@ impl Webhook {
         });
         Self {
             url,
-            documents,
+            state,
             _server: server,
         }
     }
@@ -45,7 +53,18 @@ impl Webhook {
     /// Returns the posted documents, oldest first. A body that is not JSON appears as `null`.
     #[must_use]
     pub fn documents(&self) -> Vec<Value> {
-        self.documents.lock().clone()
+        self.state.lock().documents.clone()
+    }
+
+    /// Returns when each document has arrived.
+    #[must_use]
+    pub fn times(&self) -> Vec<Instant> {
+        self.state.lock().times.clone()
+    }
+
+    /// Answers the documents that contain `words` with status 400, and with a `Retry-After` of this many seconds. They are still recorded.
+    pub fn refuse(&self, words: &str, seconds: u32) {
+        self.state.lock().refusal = Some((words.to_owned(), seconds));
     }
 
     /// Returns the texts of the Slack messages that contain `words`, oldest first.
@@ -69,9 +88,16 @@ impl Webhook {
     }
 }
 
-async fn record(request: Request<Incoming>, documents: Arc<Mutex<Vec<Value>>>) -> Result<Response<String>, Infallible> {
+async fn record(request: Request<Incoming>, state: Arc<Mutex<State>>) -> Result<Response<String>, Infallible> {
+    let mut response = Response::new("ok".to_owned());
     if let Ok(body) = request.into_body().collect().await {
-        documents.lock().push(serde_json::from_slice(&body.to_bytes()).unwrap_or_default());
+        let (document, mut state): (Value, _) = (serde_json::from_slice(&body.to_bytes()).unwrap_or_default(), state.lock());
+        if let Some((_, seconds)) = state.refusal.as_ref().filter(|(words, _)| document.to_string().contains(words)) {
+            *response.status_mut() = hyper::StatusCode::BAD_REQUEST;
+            response.headers_mut().insert(hyper::header::RETRY_AFTER, (*seconds).into());
+        }
+        state.documents.push(document);
+        state.times.push(Instant::now());
     }
-    Ok(Response::new("ok".to_owned()))
+    Ok(response)
 }

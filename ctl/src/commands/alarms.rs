@@ -1,8 +1,10 @@
-//! `ursactl alarms`: lists and acknowledges the alarms of the global control plane, and tests its notifications.
+//! `ursactl alarms`: lists, acknowledges and silences the alarms of the global control plane, and tests its notifications.
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::alarms::{Alarm, AlarmList, NotificationTest, ReceiverState, Severity, State};
+use ursa_api::alarms::{Alarm, AlarmList, NotificationTest, ReceiverState, Severity, Silence, State};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_diagnosis::{Finding, Verdict};
@@ -12,6 +14,7 @@ use crate::access::Access;
 use crate::durations::age;
 use crate::kinds::part;
 use crate::terminal::{Colour, Paint, line, note, print, print_data, warn, width};
+use crate::wait::duration;
 use crate::{report, resource, text::wrap};
 
 const NO_RECEIVER: &str = "no receiver gets notifications: set `notifications.receivers` at the global control plane";
@@ -54,6 +57,33 @@ enum Action {
         #[command(flatten)]
         access: Access,
     },
+    /// Send no new alarms of a service or a zone, during planned work
+    Silence {
+        /// A zone, or a service as NAME or NAME.NAMESPACE
+        #[arg(value_name = "SERVICE|ZONE", required_unless_present = "zone")]
+        name: Option<String>,
+        /// How long, such as 30m or 2h; at most 7d
+        #[arg(long = "for", value_name = "TIME", value_parser = duration)]
+        time: Duration,
+        /// Only in this zone
+        #[arg(long, value_name = "NAME")]
+        zone: Option<String>,
+        /// Only in this mesh
+        #[arg(short, long, value_name = "NAME")]
+        mesh: Option<String>,
+        /// A note for the others
+        #[arg(long, value_name = "TEXT")]
+        comment: Option<String>,
+        #[command(flatten)]
+        access: Access,
+    },
+    /// End a silence early
+    Unsilence {
+        /// The silence's id
+        id: String,
+        #[command(flatten)]
+        access: Access,
+    },
     /// Send a test notification to each receiver
     Test {
         #[command(flatten)]
@@ -62,9 +92,15 @@ enum Action {
 }
 
 impl Alarms {
-    pub fn access(&mut self) -> &mut Access {
+    /// Returns the flags that select the control plane. `early_mesh` is a `--mesh` before the subcommand.
+    pub fn access(&mut self, early_mesh: Option<String>) -> &mut Access {
         match &mut self.action {
             Some(Action::Ack { access, .. } | Action::Unack { access, .. } | Action::Test { access }) => access,
+            Some(Action::Unsilence { access, .. }) => access,
+            Some(Action::Silence { access, mesh, .. }) => {
+                *mesh = mesh.take().or(early_mesh);
+                access
+            }
             None => &mut self.access,
             Some(Action::Accept(accept)) => &mut accept.place.access,
         }
@@ -80,6 +116,15 @@ impl Alarms {
             Some(Action::Accept(accept)) => return accept.run(),
             None => return self.list(),
             Some(Action::Test { access }) => return test(access),
+            Some(Action::Silence { name, time, zone, mesh, comment, access }) => {
+                let request = json!({"name": name, "zone": zone, "mesh": mesh, "seconds": time.as_secs(), "comment": comment});
+                return print(&describe(&typed(&post(access, "_silences", Some(&request))?)?));
+            }
+            Some(Action::Unsilence { id, access }) => {
+                let ended: Silence = typed(&send(access, Method::DELETE, &format!("_silences/{}", part(id)), None)?)?;
+                note(&line(&format!("The silence of {ended} has ended.")));
+                return Ok(());
+            }
             Some(Action::Ack { id, comment, access }) => {
                 post(access, &format!("{}/_acknowledge", part(id)), Some(&json!({"comment": comment})))?
             }
@@ -109,6 +154,7 @@ impl Alarms {
                 "No alarm is known."
             });
         }
+        print(&String::from_iter(list.silences.iter().map(describe)))?;
         if list.unlisted > 0 {
             warn(&format!("{} more problems are not listed", list.unlisted));
         }
@@ -133,11 +179,18 @@ fn read(client: &mut Client) -> Result<Value> {
 }
 
 fn post(access: &Access, path: &str, body: Option<&Value>) -> Result<Value> {
+    send(access, Method::POST, path, body)
+}
+
+fn send(access: &Access, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
     let mut client = access.open()?;
-    match client.call(Method::POST, &format!("/alarms/{path}"), body) {
+    match client.call(method, &format!("/alarms/{path}"), body) {
         Ok(answer) => Ok(answer.body),
         // Tell an unknown alarm from a control plane that has no such route.
-        Err(error) if matches!(error.exit(), Exit::NotFound) => read(&mut client).and(Err(error)),
+        Err(error) if matches!(error.exit(), Exit::NotFound) => match read(&mut client)?.get("silences") {
+            None if path.starts_with("_silences") => Err(Error::failed("silences need a global control plane of version 0.6 or newer")),
+            _ => Err(error),
+        },
         Err(error) => Err(error),
     }
 }
@@ -160,6 +213,16 @@ fn test(access: &Access) -> Result<()> {
     }
 }
 
+fn labelled(label: &str, text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!("{label}{text}") }
+}
+
+fn describe(silence: &Silence) -> String {
+    let Silence { id, until, by, comment, .. } = silence;
+    let text = format!("silence of {silence} until {until}{}{}", labelled(", by ", by), labelled(": ", comment));
+    format!("{}  {}\n", line(id), line(&text))
+}
+
 /// Formats an alarm: a line with its id and state, and its texts below. `width` is the terminal's width, if the text must fit.
 fn render(alarm: &Alarm, width: Option<usize>, paint: Paint) -> String {
     let about = &alarm.description;
@@ -167,19 +230,22 @@ fn render(alarm: &Alarm, width: Option<usize>, paint: Paint) -> String {
         (State::Firing, Severity::Critical) => (Colour::Red, "critical"),
         (State::Firing, Severity::Warning) => (Colour::Yellow, "warning"),
         (State::Recovering, _) => (Colour::Yellow, "recovering"),
-        (State::Unknown, _) => (Colour::Faint, "unknown, because its zone or node does not respond"),
+        (State::Unknown, _) => (Colour::Faint, "unknown"),
+        (State::Resolved, _) if alarm.assessment.as_ref().is_some_and(|ending| !ending.is_good()) => (Colour::Faint, "closed without evidence"),
         (State::Resolved, _) => (Colour::Green, "resolved"),
     };
-    let labelled = |label: &str, text: &str| if text.is_empty() { String::new() } else { format!("{label}{text}") };
     let ago = |label: &str, time: Option<&String>| time.map(|time| format!("{label} {} ago", age(time))).unwrap_or_default();
     let facts = [
         labelled(", in mesh ", if about.mesh == "default" { "" } else { &about.mesh }),
         ago(", began", alarm.since.as_ref()),
+        ago(", got worse", alarm.escalated.as_ref()),
+        labelled(", under silence ", alarm.silence.as_deref().unwrap_or_default()),
         ago(", ended", alarm.ended.as_ref()),
         labelled(", sent to ", &alarm.notified.join(", ")),
     ];
     let mut out = format!("{}  {}{}\n", line(&alarm.id), paint.paint(colour, state), line(&facts.concat()));
     let mut texts = vec![about.summary.clone(), about.reason.clone()];
+    texts.extend(alarm.assessment.as_ref().map(|evidence| format!("Evidence: {evidence}")));
     texts.extend(alarm.ended.is_none().then(|| labelled("-> ", &about.advice)));
     if let Some(one) = &alarm.acknowledged {
         texts.push(ago("Acknowledged", Some(&one.at)) + &labelled(" by ", &one.by) + &labelled(": ", &one.comment));

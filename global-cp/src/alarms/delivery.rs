@@ -10,6 +10,7 @@ use ursa_runtime::{Backoff, CancellationToken, lease::Deadline};
 use super::{
     ACTOR, Alarms,
     ledger::{Ledger, Record},
+    messages::ALERT_LASTS,
     receiver::Receiver,
     settings::Format,
 };
@@ -33,11 +34,20 @@ pub(super) struct Delivery {
     /// Why the last request failed.
     failure: Option<String>,
     repeat: Deadline,
+    /// The end of the pause that the receiver has asked for.
+    retry_after: Deadline,
+    /// How often the receiver has refused the message of an alarm, by its id. Other messages go first.
+    refusals: BTreeMap<String, u32>,
+    /// When to look for the alerts that a restore has left in an Alertmanager. By then, the problems that last have new alarms.
+    orphans: Option<Deadline>,
 }
 
 impl Delivery {
     pub(super) fn new(alarms: Arc<Alarms>, receiver: Arc<Receiver>) -> Self {
         Self {
+            orphans: (receiver.format == Format::Alertmanager).then(|| Deadline::after(2 * (alarms.settle + alarms.interval))),
+            retry_after: Deadline::after(Duration::ZERO),
+            refusals: BTreeMap::new(),
             alarms,
             receiver,
             unrecorded: BTreeMap::new(),
@@ -54,7 +64,12 @@ impl Delivery {
         );
         let mut backoff = Backoff::new(PAUSE, MAX_BACKOFF);
         loop {
+            self.retry_after.passed().await;
             let stored = self.ledger_if_leader().await;
+            if let Some(ledger) = &stored {
+                self.refusals.retain(|id, _| ledger.records.iter().any(|record| record.id == *id));
+                self.end_orphans(ledger).await;
+            }
             let leads = stored.is_some();
             let due = self.due(stored.unwrap_or_default());
             self.send(&due).await;
@@ -80,14 +95,29 @@ impl Delivery {
         Ledger::read(&catalog.durable).ok()
     }
 
+    /// After a restore, ends the alerts of the alarms that the backup lacks. They would otherwise fire until they expire.
+    async fn end_orphans(&mut self, ledger: &Ledger) {
+        if self.orphans.take_if(|due| due.has_passed()).is_none() {
+            return;
+        }
+        let origin = self.alarms.plane.store.view().origin().map(|origin| (origin.history.to_string(), origin.at));
+        if let Some((history, _)) = origin.filter(|(_, at)| Timestamp::now().0 < at.0 + ALERT_LASTS)
+            && let Err(failure) = self.receiver.end_orphans(&history, &ledger.records).await
+        {
+            debug!(receiver = self.receiver.name, reason = failure.reason, "the alerts from before the restore cannot be ended yet");
+            self.orphans = Some(Deadline::after(REPEAT));
+        }
+    }
+
     /// Returns the alarms for the next request.
     fn due(&self, mut ledger: Ledger) -> Vec<Record> {
         ledger.records.extend(self.alarms.unstored.borrow().records.iter().cloned());
         self.mark_sent(&mut ledger);
+        ledger.records.retain(|record| record.is_for(&self.receiver.name, &self.receiver.selector));
         let (all, now) = (ledger.records.into_iter(), Timestamp::now());
         let is_unsent = |record: &Record| !record.is_sent_to(&self.receiver.name);
         let is_repeated = |record: &Record| record.ended.is_none_or(|ended| now.0 < ended.0 + REPEAT_RESOLVED);
-        let urgency = |record: &Record| (Reverse(record.description.severity), record.opened);
+        let urgency = |record: &Record| (self.refusals.get(&record.id).copied(), Reverse(record.description.severity), record.opened);
         match self.receiver.format {
             Format::Slack => Vec::from_iter(all.filter(is_unsent).min_by_key(urgency)),
             Format::Alertmanager if !self.repeat.has_passed() && !all.as_slice().iter().any(is_unsent) => Vec::new(),
@@ -100,7 +130,15 @@ impl Delivery {
             self.failure = None;
             return;
         }
-        let (receiver, failure) = (self.receiver.name.as_str(), self.receiver.send(due).await.err());
+        let history = self.alarms.plane.store.view().history_id().to_string();
+        let (receiver, failure) = (self.receiver.name.as_str(), self.receiver.send(due, &history).await.err());
+        let failure = failure.map(|failure| {
+            self.retry_after.renew(failure.retry_after);
+            for record in due.iter().filter(|_| failure.is_refusal) {
+                *self.refusals.entry(record.id.clone()).or_default() += 1;
+            }
+            failure.reason
+        });
         match &failure {
             Some(reason) if failure != self.failure => warn!(receiver, reason, "a notification did not arrive: trying again"),
             Some(_) => {}
@@ -113,6 +151,7 @@ impl Delivery {
                         "a notification was sent"
                     );
                     self.unrecorded.insert((record.id.clone(), record.opened), record.version);
+                    self.refusals.remove(&record.id);
                 }
                 self.repeat.renew(REPEAT);
             }

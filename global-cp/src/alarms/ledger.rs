@@ -6,20 +6,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use ursa_api::alarms::{Acknowledgement, Alarm, Description, RECORD, Severity, State};
+use ursa_api::alarms::{Acknowledgement, Alarm, Description, RECORD, Severity, Silence, State};
 use ursa_backend::defaults;
+use ursa_diagnosis::{Code, Subject as About, recovery::Baseline};
 use ursa_model::{Kind, ResourceKey, Timestamp, kind::config::Config, labels::Site};
 use ursa_rest::Error;
 use ursa_state::{Expect, Op, View};
+use ursa_traffic::{alarms::Harm, verdict::Assessment};
 
-use super::problems::{Observation, Problem, Source, Subject, Trigger};
+use super::{
+    problems::{MAX_SUBJECTS, NodeReport, Observation, Problem, Source, Subject, Trigger},
+    settings::{Selector, Selectors},
+    silences,
+};
 
 /// Maximum number of open alarms of each severity. One more alarm then says that there are others.
 pub(super) const MAX_OPEN: usize = 50;
 /// Maximum number of resolved alarms that are kept.
 const MAX_RESOLVED: usize = 100;
-/// Maximum number of subjects that an alarm follows, of its roots, and of its sources.
-const MAX_SUBJECTS: usize = 256;
+/// Maximum number of baselines of an alarm, and of its earlier alerts.
+const MAX_KEPT: usize = 16;
+/// An alarm whose calls fail again after this many milliseconds without calls is sent again.
+pub(super) const FORGOTTEN: u64 = 15 * 60 * 1000;
 /// Maximum number of alarms in a list.
 const MAX_LISTED: usize = 1000;
 /// How long a resolved alarm is kept, in milliseconds.
@@ -37,6 +45,14 @@ pub(super) struct Ledger {
     pub(super) records: Vec<Record>,
     /// For each receiver that fails, the reason.
     pub(super) failures: BTreeMap<String, String>,
+    pub(super) silences: Vec<Silence>,
+    /// The report of each node. There is none while no node has a receiver.
+    pub(super) nodes: BTreeMap<u64, NodeReport>,
+    /// Counts how often resolved alarms were dropped, so that their ids are not used again.
+    generation: u64,
+    /// The history id of the store, so that a restored store does not use ids again.
+    #[serde(skip)]
+    history: String,
 }
 
 /// One stored alarm.
@@ -44,19 +60,44 @@ pub(super) struct Ledger {
 #[serde(default)]
 pub(super) struct Record {
     pub(super) id: String,
-    /// The problem as it was when the alarm opened. It never changes, because Alertmanager identifies an alert by its labels.
+    /// The problem as it was when the alarm opened or got worse. Its place never changes, because Alertmanager identifies an alert by its labels.
     pub(super) description: Description,
     pub(super) since: Option<Timestamp>,
     pub(super) opened: Timestamp,
     pub(super) ended: Option<Timestamp>,
     pub(super) acknowledged: Option<Acknowledgement>,
-    /// Counts the changes that receivers must learn: acknowledgements, and the end.
+    /// Counts the changes that receivers must learn: acknowledgements, escalations, and the end.
     pub(super) version: u32,
     /// For each receiver, the version that it has accepted.
     pub(super) sent: BTreeMap<String, u32>,
     roots: BTreeSet<Subject>,
     subjects: BTreeSet<Subject>,
     sources: BTreeSet<Source>,
+    /// The receivers whose selectors have matched the alarm.
+    selected_by: BTreeSet<String>,
+    /// The findings that the receivers know.
+    findings: BTreeSet<Subject>,
+    /// The harm that the receivers know.
+    harm: Option<Harm>,
+    baselines: Vec<Baseline>,
+    /// The last times that the alarm got worse, oldest first.
+    pub(super) escalations: Vec<Escalation>,
+    /// Since when no call has shown whether the problem lasts.
+    pub(super) quiet_since: Option<Timestamp>,
+    /// What the calls showed when the alarm ended.
+    pub(super) ending: Option<Assessment>,
+}
+
+/// Says that an alarm got worse, and was sent again.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Escalation {
+    /// Counts an alarm's escalations from 1.
+    pub(super) number: u32,
+    pub(super) at: Timestamp,
+    /// The first version of the alarm that includes this escalation.
+    pub(super) version: u32,
+    pub(super) earlier_code: String,
 }
 
 /// Makes one line of at most `limit` characters. Escapes control characters, and those that change the direction of text.
@@ -123,22 +164,97 @@ impl Record {
         seen.problems.iter().filter(is_own).collect()
     }
 
-    pub(super) fn state(&self, seen: &Observation) -> State {
+    /// Whether a zone or node that has reported the problem does not respond.
+    pub(super) fn lacks_source(&self, seen: &Observation) -> bool {
+        !self.sources.is_disjoint(&seen.unavailable)
+    }
+
+    /// Returns the state, and the evidence for it. An alarm about calls recovers only by good calls.
+    pub(super) fn state(&self, seen: &Observation) -> (State, Option<Assessment>) {
         if self.ended.is_some() {
-            State::Resolved
-        } else if seen.problems.iter().any(|problem| self.lasts_through(problem)) {
-            State::Firing
-        } else if self.sources.is_disjoint(&seen.unavailable) {
-            State::Recovering
-        } else {
-            State::Unknown
+            return (State::Resolved, self.ending.clone());
+        }
+        let lasting = seen.problems.iter().filter(|problem| self.lasts_through(problem));
+        let assessment = match lasting.map(|problem| &problem.doubt).min() {
+            Some(None) => return (State::Firing, None),
+            Some(Some(doubt)) => Some(Assessment::unknown(doubt)),
+            None if self.lacks_source(seen) => Some(Assessment::unknown("the zone or node that reported it does not respond")),
+            None => self.baselines.iter().map(|one| seen.recovery.assess(one)).reduce(Assessment::and),
+        };
+        match assessment {
+            Some(Assessment::Bad { .. }) => (State::Firing, assessment),
+            Some(Assessment::Unknown { .. }) => (State::Unknown, assessment),
+            Some(Assessment::Good { .. }) | None => (State::Recovering, assessment),
+        }
+    }
+
+    /// Whether the diagnosis still reports this alarm's problem, for certain or in doubt.
+    pub(super) fn is_reported(&self, seen: &Observation) -> bool {
+        seen.problems.iter().any(|problem| self.lasts_through(problem))
+    }
+
+    /// Adds the receivers that select the alarm now. Sends it again if its calls got much worse, or if a further finding `has_settled`.
+    pub(super) fn announce(&mut self, seen: &Observation, selectors: &Selectors, has_settled: impl Fn(Subject) -> bool, now: Timestamp) {
+        let mut problems = self.own_problems(seen, now);
+        problems.retain(|problem| problem.trigger != Trigger::Never && problem.silence.is_none());
+        if !problems.is_empty() && !self.lacks_source(seen) {
+            self.findings.retain(|known| problems.iter().any(|problem| problem.findings.contains_key(known)));
+        }
+        for problem in problems {
+            let affected = problem.affected.iter().map(|(mesh, service)| About::service(mesh, service));
+            let places = Vec::from_iter(affected.chain(problem.causes.iter().cloned()));
+            let selecting = selectors.iter().filter(|(_, selector)| places.iter().any(|place| selector.selects(place)));
+            self.selected_by.extend(selecting.map(|(name, _)| name.clone()));
+            let mut added = problem.findings.iter().filter(|(key, _)| !self.findings.contains(key) && has_settled(**key));
+            // An alarm that 0.5 opened has no code, and has not recorded its findings.
+            if let Some((_, first)) = added.next().filter(|_| !self.description.code.is_empty()) {
+                let mut description = first.clone();
+                if problem.findings.len() > 1 {
+                    description.reason = format!("The alarm now has {} findings; `ursactl check` lists them", problem.findings.len());
+                }
+                self.findings = problem.findings.keys().copied().collect();
+                self.escalate(&description, now);
+            } else if problem.harm.is_some_and(|harm| self.takes_worse(harm, now)) {
+                self.escalate(&problem.description, now);
+            }
+        }
+    }
+
+    /// Records the present harm if it is news, and returns whether the receivers must learn it.
+    fn takes_worse(&mut self, harm: Harm, now: Timestamp) -> bool {
+        let known = self.harm.get_or_insert(harm);
+        // The share covers the last minute, so it still grows after a message although nothing changes.
+        let is_fresh = now.0 < self.escalations.last().map_or(self.opened, |last| last.at).0 + DIAGNOSING;
+        if is_fresh && harm.what == known.what {
+            known.share = known.share.max(harm.share);
+        }
+        let is_back = self.quiet_since.take().is_some_and(|since| now.0 >= since.0 + FORGOTTEN);
+        let is_worse = is_back || harm.is_much_worse_than(known);
+        if is_worse {
+            *known = harm;
+        }
+        is_worse
+    }
+
+    fn escalate(&mut self, worse: &Description, at: Timestamp) {
+        let (worse, own) = (bounded(worse), &mut self.description);
+        (own.summary, own.reason, own.advice, self.acknowledged) = (worse.summary, worse.reason, worse.advice, None);
+        self.version += 1;
+        self.escalations.push(Escalation {
+            number: self.escalations.last().map_or(1, |last| last.number + 1),
+            at,
+            version: self.version,
+            earlier_code: std::mem::replace(&mut own.code, worse.code),
+        });
+        if self.escalations.len() > MAX_KEPT {
+            self.escalations.remove(0);
         }
     }
 
     /// Takes over what the alarm's problems affect now. While a source is unavailable, it also keeps what it had.
     pub(super) fn follow(&mut self, seen: &Observation, now: Timestamp) {
         let problems = self.own_problems(seen, now);
-        if !problems.is_empty() && self.sources.is_disjoint(&seen.unavailable) {
+        if !problems.is_empty() && !self.lacks_source(seen) {
             self.forget_subjects();
         }
         self.add_subjects(&problems);
@@ -152,11 +268,17 @@ impl Record {
         self.roots = first_of(problems.iter().map(|one| &one.root).chain(&self.roots).copied());
         self.subjects = first_of(problems.iter().flat_map(|one| &one.subjects).chain(&self.subjects).copied());
         self.sources = first_of(problems.iter().flat_map(|one| &one.sources).chain(&self.sources).cloned());
+        for baseline in problems.iter().flat_map(|one| &one.baselines) {
+            if self.baselines.len() < MAX_KEPT && !self.baselines.iter().any(|known| known.is_same(baseline)) {
+                self.baselines.push(baseline.clone());
+            }
+        }
     }
 
-    pub(super) fn resolve(&mut self, at: Timestamp) {
+    pub(super) fn resolve(&mut self, at: Timestamp, ending: Option<Assessment>) {
         self.forget_subjects();
-        self.ended = Some(at);
+        (self.findings, self.baselines) = Default::default();
+        (self.ended, self.ending) = (Some(at), ending);
         self.version += 1;
     }
 
@@ -169,6 +291,11 @@ impl Record {
         }
     }
 
+    /// Whether this receiver gets the alarm. One that got its start also gets its end.
+    pub(super) fn is_for(&self, receiver: &str, selector: &Selector) -> bool {
+        selector.selects_all() || self.selected_by.contains(receiver) || self.sent.contains_key(receiver)
+    }
+
     pub(super) fn is_sent_to(&self, receiver: &str) -> bool {
         self.sent.get(receiver) == Some(&self.version)
     }
@@ -176,9 +303,15 @@ impl Record {
     /// Returns the alarm for the API, with the present figures and cause of its problem.
     pub(super) fn shown(&self, seen: &Observation, now: Timestamp) -> Alarm {
         let problems = self.own_problems(seen, now);
+        let (state, assessment) = self.state(seen);
+        let affected = problems.iter().flat_map(|problem| &problem.affected);
         Alarm {
             id: self.id.clone(),
-            state: self.state(seen),
+            state,
+            assessment,
+            escalated: self.escalations.last().map(|last| last.at.rfc3339()),
+            silence: problems.first().and_then(|problem| problem.silence.clone()),
+            affected: affected.take(MAX_SUBJECTS).map(|(_, service)| service.clone()).collect(),
             description: bounded(problems.first().map_or(&self.description, |problem| &problem.description)),
             since: self.since.map(Timestamp::rfc3339),
             ended: self.ended.map(Timestamp::rfc3339),
@@ -198,11 +331,29 @@ impl Ledger {
     }
 
     pub(super) fn read(view: &View) -> Result<Self, Error> {
-        let Some(stored) = key().and_then(|key| view.get(&key)) else {
-            return Ok(Self::default());
-        };
-        let read = stored.spec::<Config>().and_then(|spec| serde_json::from_str(&spec.config));
-        read.map_err(|_| Error::internal("The stored alarms cannot be read: a newer version may have written them"))
+        let read = key().and_then(|key| view.get(&key)).map_or_else(
+            || Ok(Self::default()),
+            |stored| stored.spec::<Config>().and_then(|spec| serde_json::from_str(&spec.config)),
+        );
+        Ok(Self {
+            history: view.history_id().to_string(),
+            ..read.map_err(|_| Error::internal("The stored alarms cannot be read: a newer version may have written them"))?
+        })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.records.is_empty() && self.failures.is_empty() && self.silences.is_empty() && self.nodes.is_empty()
+    }
+
+    /// Stores a node's report, and drops the reports of nodes that are no `members` any more.
+    pub(super) fn report(&mut self, node: u64, report: &NodeReport, members: &[u64]) {
+        if self.nodes.get(&node).is_none_or(|stored| report.replaces(stored)) {
+            self.nodes.insert(node, report.clone());
+        }
+        self.nodes.retain(|id, _| members.is_empty() || members.contains(id));
+        if self.nodes.values().all(|report| report.receivers.is_empty()) {
+            self.nodes.clear();
+        }
     }
 
     /// Returns the operation that stores this ledger, or deletes it if it is empty. It fails if the ledger has changed since `view`.
@@ -212,7 +363,7 @@ impl Ledger {
             return Err(Error::internal("Could not store the alarms"));
         };
         let expect = view.get(&put.key).map_or(Expect::Absent, |stored| Expect::Version(stored.version));
-        if *self == Self::default() {
+        if self.is_empty() {
             return Ok(Op::Delete { key: put.key, expect });
         }
         put.expect = expect;
@@ -236,12 +387,19 @@ impl Ledger {
     /// Builds the alarm for a problem. Every node gives it the same id, so a user can acknowledge it before it is stored.
     pub(super) fn record_of(&self, problem: &Problem, now: Timestamp) -> Record {
         let Description { topic, severity, .. } = &problem.description;
-        let hash = |attempt: usize| Subject::of(&[&problem.root.0.to_string(), topic, severity.name(), &attempt.to_string()]);
-        let mut ids = (0..=self.records.len()).map(|attempt| format!("{:08x}", hash(attempt).0 >> 32));
+        let origin = format!("{} {} {}", self.history, self.generation, problem.root.0);
+        let hash = |attempt: usize| Subject::of(&[&origin, topic, severity.name(), &attempt.to_string()]);
+        let mut ids = (0..=self.records.len()).map(|attempt| hash(attempt).short());
+        // The diagnosis can date an incident back into the one before it.
+        let place = |one: &Description| (one.mesh.clone(), one.called.clone());
+        let earlier = self.records.iter().filter(|other| problem.harm.is_some() && place(&other.description) == place(&problem.description));
+        let last_end = earlier.filter_map(|other| other.ended).max().unwrap_or_default();
         let mut record = Record {
             id: ids.find(|id| self.records.iter().all(|other| other.id != *id)).unwrap_or_default(),
             description: bounded(&problem.description),
-            since: problem.since,
+            since: problem.since.map(|since| since.max(last_end)),
+            harm: problem.harm,
+            findings: problem.findings.keys().copied().collect(),
             opened: now,
             ..Record::default()
         };
@@ -249,23 +407,24 @@ impl Ledger {
         record
     }
 
-    /// Adds a problem for each severity that has more problems than there is room for.
-    pub(super) fn with_overflow(&self, seen: &Observation, now: Timestamp) -> Observation {
-        let is_left_out = |problem: &&Problem| !self.has_room_for(&problem.description) && self.lacks(problem, now);
+    /// Marks the silenced problems, and adds a problem for each severity that has more others than there is room for.
+    pub(super) fn completed(&self, seen: &Observation, now: Timestamp) -> Observation {
+        let mut seen = seen.clone();
+        silences::mark(&mut seen.problems, &self.silences, now);
+        let is_left_out = |problem: &&Problem| problem.silence.is_none() && !self.has_room_for(&problem.description) && self.lacks(problem, now);
         let full: BTreeSet<Severity> = seen
             .problems
             .iter()
             .filter(is_left_out)
             .map(|one| one.description.severity)
             .collect();
-        let mut seen = seen.clone();
         seen.problems.extend(full.into_iter().map(|severity| {
             let summary = format!(
                 "More than {MAX_OPEN} alarms have the severity {}; the others are sent as these end",
                 severity.name()
             );
             let root = Subject::of(&[TOO_MANY, severity.name()]);
-            Problem::new(TOO_MANY, severity, root, summary, "`ursactl alarms` lists them")
+            Problem::new(TOO_MANY, severity, root, summary, "`ursactl alarms` lists them").code(Code::TooMany)
         }));
         seen
     }
@@ -283,15 +442,18 @@ impl Ledger {
         (all.records, problems.filter(|problem| self.lacks(problem, now)).count())
     }
 
-    /// Drops old resolved alarms, and the failures of receivers that no longer exist.
-    pub(super) fn prune(&mut self, receivers: &[&str], now: Timestamp) {
-        self.failures.retain(|name, _| receivers.contains(&name.as_str()));
+    /// Drops old resolved alarms, ended silences, and the failures of receivers that no longer exist.
+    pub(super) fn prune(&mut self, receivers: &Selectors, now: Timestamp) {
+        self.failures.retain(|name, _| receivers.contains_key(name));
+        self.silences.retain(|silence| silences::is_active(silence, now));
         let expiry = |record: &Record| {
-            let is_sent = receivers.iter().all(|receiver| record.is_sent_to(receiver));
+            let is_sent = receivers.iter().all(|(name, selector)| record.is_sent_to(name) || !record.is_for(name, selector));
             Some((record.ended?.0 + if is_sent { KEPT } else { KEPT_UNSENT }, record.id.clone()))
         };
         let expiries: BTreeSet<(u64, String)> = self.records.iter().filter_map(expiry).filter(|(at, _)| *at > now.0).collect();
         let kept: BTreeSet<String> = expiries.into_iter().rev().take(MAX_RESOLVED).map(|(_, id)| id).collect();
+        let before = self.records.len();
         self.records.retain(|record| record.ended.is_none() || kept.contains(&record.id));
+        self.generation += u64::from(self.records.len() < before);
     }
 }

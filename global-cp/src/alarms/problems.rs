@@ -1,30 +1,34 @@
 //! Turns the diagnosis into the problems that a person on call must know. Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use ursa_api::alarms::{Description, Severity};
 use ursa_diagnosis::{
-    Evidence, Finding, Verdict,
+    Code, Evidence, Finding, Sent, Subject as About, Verdict,
     check::{
         self, Check, ZoneChecks,
         plane::{self, PlaneState},
+        proxies::{self, WorkloadKey, Workloads},
     },
-    health::{self, Named, State},
-    incident::{self, Blame, Incident},
-    listed, service_calls,
-    services::ServiceHealth,
+    health::{Named, State},
+    incident,
+    recovery::{Baseline, Recovery},
+    service_calls,
 };
 use ursa_model::{
     Kind, Resource, Timestamp,
-    kind::rollout::{Phase, RolloutStatus},
-    labels,
+    kind::rollout::{Phase, Rollout, RolloutStatus},
 };
 use ursa_questions::survey::Survey;
 use ursa_rollout::drain::{self, Drain};
 use ursa_state::View;
-use ursa_traffic::{Callee, Caller, detector, picture::Missing};
+use ursa_traffic::{Callee, Caller, alarms::Harm, picture::Missing};
+
+mod calls;
+
+pub(super) use calls::of_calls;
 
 /// The topic of an alarm about a rollback.
 pub(super) const ROLLBACK: &str = "Rollback";
@@ -32,8 +36,10 @@ pub(super) const ROLLBACK: &str = "Rollback";
 const CALLS: &str = "Calls";
 /// How long a rollback or the death of a proxy counts as a problem, in milliseconds.
 const EVENT_LASTS: u64 = 3600 * 1000;
-/// The checks whose findings become one problem for each incident, zone or workload. Any other check is one problem as a whole.
+/// The checks whose findings become one problem for each incident, zone or workload.
 const ITEMIZED: [&str; 3] = ["calls", "zones", "connections"];
+/// Maximum number of subjects that an alarm follows, of its roots, of its sources, and of its findings.
+pub(super) const MAX_SUBJECTS: usize = 256;
 
 /// The hash of something that can be affected, such as a service or a check. It is stored, so its computation must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,6 +49,11 @@ impl Subject {
     pub(super) fn of(parts: &[&str]) -> Self {
         let digest = Sha256::digest(parts.join("\0"));
         Self(digest.iter().take(8).fold(0, |hash, byte| (hash << 8) | u64::from(*byte)))
+    }
+
+    /// Returns the hash as an id for users.
+    pub(super) fn short(self) -> String {
+        format!("{:08x}", self.0 >> 32)
     }
 
     fn service(mesh: &str, service: &Callee) -> Self {
@@ -92,6 +103,20 @@ pub(super) struct Problem {
     pub(super) sources: BTreeSet<Source>,
     pub(super) trigger: Trigger,
     pub(super) since: Option<Timestamp>,
+    /// Where the problem has its causes. Silences and receivers select by them.
+    pub(super) causes: Vec<About>,
+    /// The services with bad calls, each with its mesh. Receivers select by them too.
+    pub(super) affected: BTreeSet<(String, Callee)>,
+    /// The description of each finding, by its subject. An alarm is sent again when one is added.
+    pub(super) findings: BTreeMap<Subject, Description>,
+    /// How bad the calls are.
+    pub(super) harm: Option<Harm>,
+    /// What good calls are like. Only such calls resolve the alarm.
+    pub(super) baselines: Vec<Baseline>,
+    /// Why it is not known whether the problem lasts.
+    pub(super) doubt: Option<String>,
+    /// The id of the silence that covers the problem.
+    pub(super) silence: Option<String>,
 }
 
 impl Problem {
@@ -109,12 +134,46 @@ impl Problem {
             sources: BTreeSet::new(),
             trigger: Trigger::WhenSettled,
             since: None,
+            causes: Vec::new(),
+            affected: BTreeSet::new(),
+            findings: BTreeMap::new(),
+            harm: None,
+            baselines: Vec::new(),
+            doubt: None,
+            silence: None,
         }
+    }
+
+    /// Returns the problem for a finding, unless the table of codes says that it is not sent. A failure with an unknown code is sent.
+    fn of_finding(topic: &str, root: Subject, finding: &Finding, page: &[&str]) -> Option<Self> {
+        let severity = match (Code::find(&finding.code).map_or(Sent::Failures, Code::sent), finding.verdict) {
+            (Sent::Failures | Sent::Warnings, Verdict::Failed) => Severity::Critical,
+            (Sent::AsWarning, Verdict::Failed) | (Sent::AsWarning | Sent::Warnings, Verdict::Warning) => Severity::Warning,
+            _ => return None,
+        };
+        let about = &finding.subject;
+        let mut problem = Self::new(topic, severity, root, &finding.message, &finding.advice).at(&about.mesh, &about.zone, page);
+        (problem.description.code, problem.description.namespace) = (finding.code.clone(), about.namespace.clone());
+        // A policy can have the name of a service, but the silence of that service does not cover it.
+        problem.causes = vec![about.scope()];
+        Some(problem)
+    }
+
+    pub(super) fn code(mut self, code: Code) -> Self {
+        code.name().clone_into(&mut self.description.code);
+        self
+    }
+
+    /// Records the present description as that of the finding which `parts` identify.
+    fn remember(&mut self, parts: &[&str]) {
+        let key = Subject::of(&[&self.root.0.to_string(), &parts.join("/")]);
+        self.findings.insert(key, self.description.clone());
     }
 
     fn at(mut self, mesh: &str, zone: &str, page: &[&str]) -> Self {
         (self.description.mesh, self.description.zone) = (mesh.to_owned(), zone.to_owned());
         self.description.page = page.iter().map(|segment| (*segment).to_owned()).collect();
+        self.causes = vec![About::mesh(mesh).in_zone(zone)];
         self
     }
 }
@@ -127,21 +186,51 @@ pub(super) struct Observation {
     pub(super) unavailable: BTreeSet<Source>,
     /// The zones that did not answer a question.
     pub(super) missing: Vec<Missing>,
+    pub(super) recovery: Arc<Recovery>,
+}
+
+/// What only one node of the global control plane knows about itself. Each node stores its report for the leader.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeReport {
+    /// The names of the receivers in the node's settings.
+    pub(super) receivers: BTreeSet<String>,
+    /// The findings about the node's disk and certificate that do not pass.
+    pub(super) checks: Vec<Check>,
+    pub(super) made: Timestamp,
+}
+
+impl NodeReport {
+    const CHECKS: [&str; 2] = ["disk", "certificate"];
+
+    pub(super) fn new(receivers: BTreeSet<String>, own: &PlaneState, made: Timestamp) -> Self {
+        let mut checks = plane::of(own, made);
+        checks.retain(|one| Self::CHECKS.contains(&one.check.as_str()) && one.finding.verdict >= Verdict::Warning);
+        Self { receivers, checks, made }
+    }
+
+    /// Whether this report is worth a write. New figures alone are written only once an hour.
+    pub(super) fn replaces(&self, stored: &Self) -> bool {
+        let verdicts = |report: &Self| Vec::from_iter(report.checks.iter().map(|one| (one.check.clone(), one.finding.verdict)));
+        let is_outdated = self.checks != stored.checks && self.made.0 > stored.made.0 + EVENT_LASTS;
+        is_outdated || self.receivers != stored.receivers || verdicts(self) != verdicts(stored)
+    }
 }
 
 impl Observation {
-    pub(super) fn of(evidence: &Evidence, own: &PlaneState, zones: &Survey<ZoneChecks>) -> Self {
+    pub(super) fn of(evidence: &Evidence, own: &PlaneState, zones: &Survey<ZoneChecks>, nodes: BTreeMap<u64, NodeReport>) -> Self {
         let (report, incidents) = (check::of(evidence), incident::of(evidence).alarms);
-        let mut seen = Self::default();
+        let mut seen = Self {
+ recovery: Recovery::of(evidence).into(),
+ ..Self::default() };
         if !incidents.is_empty() {
             seen.problems = of_calls(&incidents, &service_calls::of(evidence, &incidents).items);
         }
         report.zones.iter().for_each(|zone| seen.add_zone(zone));
-        seen.add_own(own, evidence.now);
+        seen.add_own(own, nodes, evidence.now);
         seen.problems.extend(of_checks(&report.checks, &zones.zones));
         seen.problems.extend(of_rollbacks(&evidence.catalog.durable, evidence.now));
-        seen.problems
-            .extend(of_proxies(evidence).into_iter().chain(of_lost_proxies(evidence)));
+        seen.add_proxies(evidence, &Workloads::of(evidence));
         seen.problems.sort_by_key(|problem| std::cmp::Reverse(problem.description.severity));
         let of_calls = evidence.missing.iter().map(|missing| Source::Calls(missing.zone.clone()));
         let of_checks = zones.missing.iter().map(|missing| Source::Checks(missing.zone.clone()));
@@ -160,7 +249,7 @@ impl Observation {
             let advice = "`ursactl check` shows the nodes and their disks. Proxies keep their configuration meanwhile";
             let mut problem = Problem::new("Store", Severity::Critical, root, summary, advice).at("", "", &["nodes"]);
             problem.description.reason = failure.to_string();
-            problem
+            problem.code(Code::Store)
         });
         Self {
             problems: Vec::from_iter(problem),
@@ -171,30 +260,64 @@ impl Observation {
     fn add_zone(&mut self, zone: &Named) {
         let name = zone.name.as_str();
         let (topic, root, source) = match zone.health.state {
-            State::Online => return,
+            State::Online | State::Degraded => return,
             State::Failing => (CALLS, Subject::ingress(name), Some(Source::Proxies(name.to_owned()))),
             _ => {
                 self.unavailable.insert(Source::Proxies(name.to_owned()));
                 ("Zone", Subject::of(&["zone", name]), None)
             }
         };
-        if let Some(Finding { message, advice, .. }) = check::zones(std::slice::from_ref(zone)).pop().filter(has_failed) {
+        let finding = check::zones(std::slice::from_ref(zone)).pop();
+        if let Some(problem) = finding.and_then(|finding| Problem::of_finding(topic, root, &finding, &["zones", name])) {
             self.problems.push(Problem {
                 sources: source.into_iter().collect(),
                 since: zone.health.since.as_deref().and_then(Timestamp::parse_rfc3339),
-                ..Problem::new(topic, Severity::Critical, root, message, &advice).at("", name, &["zones", name])
+                ..problem
             });
         }
     }
 
-    /// Adds the failed checks of this node, and the other nodes that are not well.
-    fn add_own(&mut self, own: &PlaneState, now: Timestamp) {
-        let source = own.cluster.as_ref().map(|cluster| Source::Node(cluster.node_id));
-        let checks = plane::of(own, now);
-        let failed = checks
-            .iter()
-            .map(|check| (Subject::of(&["global", &check.check]), check, "", source.clone()));
-        self.problems.extend(join_findings(failed));
+    /// Adds one problem for each zone whose proxies are cut off, and one for each other workload that is offline or behind.
+    fn add_proxies(&mut self, evidence: &Evidence, workloads: &Workloads) {
+        for finding in workloads.cut_off_zones() {
+            let (zone, source) = (finding.subject.zone.as_str(), Source::Proxies(finding.subject.zone.clone()));
+            let is_down = self.problems.iter().any(|other| other.root == Subject::ingress(zone));
+            let problem = Problem::of_finding("Proxies", Subject::of(&["cut-off", zone]), &finding, &["zones", zone]);
+            self.problems.extend(problem.map(|problem| Problem {
+                trigger: if is_down { Trigger::Never } else { Trigger::WhenSettled },
+                sources: [source.clone()].into(),
+                ..problem
+            }));
+            self.unavailable.insert(source);
+        }
+        for (workload, instances) in &workloads.proxies {
+            let found = proxies::connections([instances.as_slice()]);
+            let Some(mut problem) = found.into_iter().find_map(|finding| of_workload(workload, finding)) else { continue };
+            let state = if proxies::has_instance(instances) { State::Behind } else { State::Offline };
+            if let Some(first) = instances.iter().find(|proxy| proxy.health.state == state) {
+                problem.description.reason = format!("{}: {}", first.name, first.health.reason);
+            }
+            problem.remember(&[state.name()]);
+            self.problems.push(problem);
+        }
+        self.problems.extend(of_lost_proxies(evidence, workloads));
+    }
+
+    /// Adds the findings about the global control plane, and the other nodes that are not well.
+    fn add_own(&mut self, own: &PlaneState, mut nodes: BTreeMap<u64, NodeReport>, now: Timestamp) {
+        let this = own.cluster.as_ref().map(|cluster| cluster.node_id);
+        let mut checks = plane::of(own, now);
+        checks.retain(|one| one.check != "members" && !NodeReport::CHECKS.contains(&one.check.as_str()));
+        let mut all = Vec::from_iter(checks.iter().map(|check| of_check(check, &["global"], None)));
+        nodes.extend(this.map(|id| (id, NodeReport::new(BTreeSet::new(), own, now))));
+        for (id, report) in nodes {
+            all.extend(report.checks.into_iter().map(|mut check| {
+                check.finding.subject = About::named("Node", &id.to_string());
+                check.finding.message.insert_str(0, &format!("At global node {id}: "));
+                of_check(&check, &["global"], Some(Source::Node(id)))
+            }));
+        }
+        self.problems.extend(joined(all));
         for member in own.cluster.iter().flat_map(|cluster| &cluster.members) {
             if !member.this_node && (!member.healthy || member.problem.is_some()) {
                 let fault = if member.healthy { "has a problem" } else { "does not respond" };
@@ -202,168 +325,93 @@ impl Observation {
                 let root = Subject::of(&["node", &member.id.to_string()]);
                 let mut problem = Problem::new("Node", Severity::Warning, root, summary, "Start it, or see its log").at("", "", &["nodes"]);
                 problem.description.reason = format!("At {}: {}", member.address, member.fault().unwrap_or_default());
-                self.problems.push(problem);
+                self.problems.push(problem.code(Code::Members));
                 self.unavailable.insert(Source::Node(member.id));
             }
         }
     }
 }
 
-fn has_failed(finding: &Finding) -> bool {
-    finding.verdict == Verdict::Failed
-}
-
-/// Joins the confirmed incidents into one problem for each root cause: an ingress, a change, or a service.
-pub(super) fn of_calls(incidents: &[Incident], services: &[ServiceHealth]) -> Vec<Problem> {
-    let own_root = |Incident { alarm, blame, .. }: &Incident| match (blame, &alarm.cause) {
-        (Blame::Ingress, _) => Subject::ingress(&alarm.service.zone),
-        (Blame::Change, Some(cause)) => Subject::of(&["change", &cause.revision.zone, &cause.revision.revision.to_string()]),
-        _ => Subject::service(&alarm.mesh, &alarm.service),
+/// Returns one problem for each code, mesh, zone and namespace of the findings that are sent.
+pub(super) fn of_checks(of_mesh: &[Check], zones: &[ZoneChecks]) -> Vec<Problem> {
+    let is_whole = |check: &&Check| check.finding.verdict >= Verdict::Warning && !ITEMIZED.contains(&check.check.as_str());
+    // A zone before 0.6 names no subjects, so its finding would repeat that of the global control plane in an alarm of its own.
+    let is_news = |check: &&Check| {
+        let is_alike = |own: &Check| own.check == check.check && own.finding.verdict >= check.finding.verdict;
+        !check.finding.code.is_empty() || !of_mesh.iter().any(is_alike)
     };
-    let confirmed = incidents.iter().filter(|incident| incident.alarm.certain);
-    let (causes, consequences): (Vec<_>, Vec<_>) = confirmed.partition(|incident| incident.root.is_none());
-    let (mut groups, mut roots) = (BTreeMap::<Subject, Vec<&Incident>>::new(), BTreeMap::new());
-    for incident in causes.into_iter().chain(consequences) {
-        let subject = |service: &Callee| Subject::service(&incident.alarm.mesh, service);
-        let root = match incident.root.as_ref().map(subject) {
-            Some(called) => roots.get(&called).copied().unwrap_or(called),
-            None => own_root(incident),
-        };
-        roots.extend(incident.services().iter().map(|service| (subject(service), root)));
-        groups.entry(root).or_default().push(incident);
-    }
-    let workloads: BTreeMap<_, _> = services.iter().map(|one| ((&one.mesh, &one.service), &one.workloads)).collect();
-    let problem = |(root, group): (Subject, Vec<&Incident>)| {
-        let mut problem = of_group(root, &group)?;
-        for incident in group {
-            let mesh = &incident.alarm.mesh;
-            for service in incident.services().iter().chain(&incident.root) {
-                let behind = workloads.get(&(mesh, service)).into_iter().copied().flatten();
-                let behind = behind.map(|name| Subject::workload(mesh, &service.zone, &service.namespace, name));
-                problem.subjects.extend(behind.chain([Subject::service(mesh, service)]));
+    let mut all = Vec::from_iter(of_mesh.iter().filter(is_whole).map(|check| of_check(check, &["check", ""], None)));
+    for ZoneChecks { zone, of_mesh, own, .. } in zones {
+        let shared = of_mesh.iter().filter(is_whole).filter(is_news).map(|check| (check.clone(), ""));
+        for (mut check, place) in shared.chain(own.iter().map(|check| (check.clone(), zone.as_str()))) {
+            if !place.is_empty() {
+                check.finding.subject.zone.clone_from(zone);
             }
-            let callers = incident.alarm.edges.iter().map(|edge| Source::Calls(edge.from.zone.clone()));
-            problem.sources.extend(callers);
+            check.finding.message.insert_str(0, &format!("In zone {zone}: "));
+            all.push(of_check(&check, &["check", place], Some(Source::Checks(zone.clone()))));
         }
-        Some(problem)
-    };
-    groups.into_iter().filter_map(problem).collect()
+    }
+    joined(all)
 }
 
-/// Describes incidents that have one root cause. The first is nearest to that cause.
-fn of_group(root: Subject, group: &[&Incident]) -> Option<Problem> {
-    let first = group.first()?;
-    let is_slow = group.iter().all(|incident| incident.alarm.what == detector::Kind::Slow);
-    let severity = if is_slow { Severity::Warning } else { Severity::Critical };
-    let service = first.root.as_ref().unwrap_or(&first.alarm.service);
-    let page = ["map", "faults"];
-    let mut problem = Problem::new(CALLS, severity, root, &first.summary, &first.advice).at(&first.alarm.mesh, &service.zone, &page);
-    let mut affected: BTreeSet<&Callee> = group.iter().flat_map(|incident| incident.services()).collect();
-    if first.blame != Blame::Ingress {
-        (problem.description.namespace, problem.description.service) = (service.namespace.clone(), service.name.clone());
-        affected.remove(&first.alarm.service);
-    }
-    problem.description.reason = match affected.is_empty() {
-        true => first.reason.clone(),
-        false => format!(
-            "{}. This affects {}",
-            first.reason,
-            listed(affected.iter().map(ToString::to_string))
-        ),
-    };
-    // The root cause has no alarm of its own yet, but it is what the reader must look at.
-    if let Some(called) = &first.root {
-        problem.description.summary = format!("{called} causes an incident. {}", first.summary);
-    }
-    problem.since = Timestamp::parse_rfc3339(&first.since);
-    let is_acute = group.iter().any(|incident| incident.is_acute());
-    problem.trigger = if is_acute { Trigger::AtOnce } else { Trigger::Never };
+/// Returns the problem for one finding. `earlier` and the check's name are the root that 0.5 gave it, so an upgrade resolves no alarm.
+fn of_check(check: &Check, earlier: &[&str], source: Option<Source>) -> Option<Problem> {
+    let (code, about) = (check.code().to_owned(), &check.finding.subject);
+    let root = Subject::of(&["finding", &code, &about.mesh, &about.zone, &about.namespace]);
+    let mut problem = Problem::of_finding("Check", root, &Finding { code, ..check.finding.clone() }, &[])?;
+    problem.subjects.insert(Subject::of(&[&earlier.join("\0"), &check.check]));
+    problem.sources.extend(source);
+    problem.remember(&[&about.kind, &about.name]);
     Some(problem)
 }
 
-/// Returns one problem for each failed check of the mesh, and one for each failed check of a zone's control plane.
-pub(super) fn of_checks(of_mesh: &[Check], zones: &[ZoneChecks]) -> Vec<Problem> {
-    let is_whole = |check: &&Check| !ITEMIZED.contains(&check.check.as_str());
-    let root = |zone: &str, check: &Check| Subject::of(&["check", zone, &check.check]);
-    let mut all = Vec::from_iter(of_mesh.iter().filter(is_whole).map(|check| (root("", check), check, "", None)));
-    for ZoneChecks { zone, of_mesh, own, .. } in zones {
-        let shared = of_mesh.iter().filter(is_whole).map(|check| (root("", check), check));
-        let checks = shared.chain(own.iter().map(|check| (root(zone, check), check)));
-        all.extend(checks.map(|(root, check)| (root, check, zone.as_str(), Some(Source::Checks(zone.clone())))));
-    }
-    join_findings(all.into_iter())
-}
-
-/// Makes one problem of the failed findings with the same root. Each finding comes with the zone that has made it, or with an empty text.
-fn join_findings<'a>(all: impl Iterator<Item = (Subject, &'a Check, &'a str, Option<Source>)>) -> Vec<Problem> {
-    let mut problems = BTreeMap::<Subject, Problem>::new();
-    for (root, Check { finding, .. }, zone, source) in all.filter(|(_, check, ..)| has_failed(&check.finding)) {
-        let problem = problems.entry(root).or_insert_with(|| {
-            let place = if zone.is_empty() {
-                String::new()
-            } else {
-                format!("In zone {zone}: ")
-            };
-            Problem::new("Check", Severity::Critical, root, place + &finding.message, &finding.advice).at("", zone, &[])
-        });
-        if !problem.description.summary.ends_with(&finding.message) {
-            problem.description.reason = "`ursactl check` shows all findings of this kind".to_owned();
+/// Makes one problem of those with the same root and severity.
+fn joined(all: Vec<Option<Problem>>) -> Vec<Problem> {
+    let mut problems = BTreeMap::<(Subject, Severity), Problem>::new();
+    for one in all.into_iter().flatten() {
+        let problem = problems.entry((one.root, one.description.severity)).or_insert_with(|| one.clone());
+        problem.sources.extend(one.sources);
+        for (key, description) in one.findings {
+            if problem.findings.len() < MAX_SUBJECTS && !problem.findings.contains_key(&key) {
+                let reason = &mut problem.description.reason;
+                reason.extend([if reason.is_empty() { "Also: " } else { "; " }, &description.summary]);
+                problem.findings.insert(key, description);
+            }
         }
-        problem.sources.extend(source);
     }
     problems.into_values().collect()
 }
 
-fn of_workload(mesh: &str, of: &Caller, is_ingress: bool, summary: String, advice: &str) -> Problem {
+fn of_workload((mesh, of, is_ingress): &WorkloadKey, mut finding: Finding) -> Option<Problem> {
     let root = match is_ingress {
         true => Subject::ingress(&of.zone),
         false => Subject::workload(mesh, &of.zone, &of.namespace, &of.workload),
     };
-    let mut problem = Problem::new("Proxies", Severity::Warning, root, summary, advice).at(mesh, &of.zone, &["dataplanes"]);
-    (problem.description.namespace, problem.description.service) = (of.namespace.clone(), of.workload.clone());
+    finding.message.insert_str(0, &format!("{of} in {}: ", of.zone));
+    finding.subject = About::named(Kind::Workload.name(), &of.workload).in_mesh(mesh).in_zone(&of.zone);
+    finding.subject.namespace.clone_from(&of.namespace);
+    let mut problem = Problem::of_finding("Proxies", root, &finding, &["dataplanes"])?;
+    (problem.description.service, problem.causes) = (of.workload.clone(), vec![finding.subject]);
     problem.sources.insert(Source::Proxies(of.zone.clone()));
-    problem
+    Some(problem)
 }
 
-/// Returns one problem for each workload with proxies that are offline or behind.
-fn of_proxies(evidence: &Evidence) -> Vec<Problem> {
-    let mut workloads = BTreeMap::<_, Vec<Named>>::new();
-    for proxy in evidence.catalog.list(Kind::Dataplane) {
-        let is_ingress = proxy.label(labels::LISTENER_ZONE_INGRESS).is_some();
-        let key = (proxy.mesh().to_owned(), ursa_diagnosis::caller(&proxy), is_ingress);
-        workloads.entry(key).or_default().push(Named {
-            name: proxy.display_name().to_owned(),
-            health: health::of_proxy(&evidence.catalog, None, &proxy, evidence.now),
-        });
-    }
-    let problem = |((mesh, workload, is_ingress), proxies): ((String, Caller, bool), Vec<Named>)| {
-        let finding = check::connections(&proxies).into_iter().find(has_failed)?;
-        let summary = format!("{workload} in {}: {}", workload.zone, finding.message);
-        let mut problem = of_workload(&mesh, &workload, is_ingress, summary, &finding.advice);
-        let first = proxies
-            .iter()
-            .find(|proxy| matches!(proxy.health.state, State::Offline | State::Behind))?;
-        problem.description.reason = format!("{}: {}", first.name, first.health.reason);
-        Some(problem)
-    };
-    workloads.into_iter().filter_map(problem).collect()
-}
-
-/// Returns the problems that keep an alarm about an offline proxy open after its Dataplane was removed, which is no recovery.
-fn of_lost_proxies(evidence: &Evidence) -> impl Iterator<Item = Problem> {
+/// Returns the problems that keep an alarm about an offline workload open after its Dataplanes were removed, which is no recovery.
+fn of_lost_proxies(evidence: &Evidence, workloads: &Workloads) -> impl Iterator<Item = Problem> {
     let is_recent = |time: &str| Timestamp::parse_rfc3339(time).is_some_and(|time| time.0 + EVENT_LASTS > evidence.now.0);
-    evidence.lost.iter().filter(move |lost| is_recent(&lost.time)).map(|lost| {
+    evidence.lost.iter().filter(move |lost| is_recent(&lost.time)).filter_map(|lost| {
         let workload = Caller {
             zone: lost.zone.clone(),
             namespace: String::new(),
             workload: lost.workload.clone(),
         };
-        let summary = format!("{workload} in {}: a proxy died, and has not come back", lost.zone);
-        let advice = "`ursactl events --reason ProxyLost` says where it ran";
-        Problem {
+        let (key, advice) = ((lost.mesh.clone(), workload, lost.ingress), "`ursactl events --reason ProxyLost` says where it ran");
+        let is_replaced = workloads.proxies.get(&key).is_some_and(|instances| proxies::has_instance(instances));
+        let finding = Finding::new(Verdict::Failed, "a proxy died, and has not come back", advice).code(Code::ProxiesOffline);
+        Some(Problem {
             trigger: Trigger::Never,
-            ..of_workload(&lost.mesh, &workload, lost.ingress, summary, advice)
-        }
+            ..of_workload(&key, finding).filter(|_| !is_replaced)?
+        })
     })
 }
 
@@ -383,14 +431,17 @@ pub(super) fn last_rollback(view: &View) -> Option<Timestamp> {
 fn of_rollbacks(view: &View, now: Timestamp) -> Vec<Problem> {
     let problem = |stored: &Resource, attempt: &str, summary: String, reason: String, advice: String| {
         let root = Subject::of(&[stored.kind().name(), stored.mesh(), stored.name(), attempt]);
-        let mut problem = Problem::new(ROLLBACK, Severity::Warning, root, summary, &advice);
+        let mut problem = Problem::new(ROLLBACK, Severity::Warning, root, summary, &advice).code(Code::RolledBack);
         (problem.description.reason, problem.trigger, problem.since) = (reason, Trigger::AtOnce, Some(stored.modified));
         problem
     };
     let rollouts = rolled_back(view).map(|(stored, status)| {
         let (mesh, name) = (stored.mesh(), stored.name());
-        let summary = format!("Rollout {name} was rolled back");
-        let advice = format!("`ursactl rollout status {name} --mesh {mesh}` shows it. Correct the change, and roll it out again");
+        let (summary, more) = match stored.spec::<Rollout>().is_ok_and(|spec| spec.is_upgrade()) {
+            true => (format!("The upgrade of proxies {name} was stopped"), "says which proxies keep the new version"),
+            false => (format!("Rollout {name} was rolled back"), "shows it. Correct the change, and roll it out again"),
+        };
+        let advice = format!("`ursactl rollout status {name} --mesh {mesh}` {more}");
         problem(stored, &status.wave_started, summary, status.message, advice).at(mesh, "", &["meshes", mesh, "rollouts", name])
     });
     let drains = Drain::all(view).filter(|drain| drain.record.phase == drain::Phase::RolledBack);

@@ -1,12 +1,15 @@
-//! The REST routes that list and acknowledge alarms, and that test the receivers.
+//! The REST routes that list, acknowledge and silence alarms, and that test the receivers.
 
 use std::{cmp::Reverse, sync::Arc};
 
 use futures::future::join_all;
 use serde::Deserialize;
-use ursa_api::alarms::{Acknowledgement, Alarm, AlarmList, NotificationTest, ReceiverState, Severity};
+use ursa_api::alarms::{Acknowledgement, Alarm, AlarmList, NotificationTest, ReceiverState, Severity, Silence};
 use ursa_backend::Freshness;
-use ursa_model::Timestamp;
+use ursa_model::{
+    Kind, Timestamp,
+    kind::access_role::{Access, Action},
+};
 use ursa_rest::{Answer, Call, Error, Input, Route, ok, routes};
 
 use super::{
@@ -15,12 +18,15 @@ use super::{
     problems::{Observation, Problem, Subject},
     receiver::Receiver,
     settings::Format,
+    silences::{self, MAX_SILENCES, SilenceRequest},
 };
 
 /// Maximum number of characters in the comment of an acknowledgement, and in the name of its user.
 const MAX_COMMENT: usize = 300;
 /// Completes the denial "cannot access …".
 const ACKNOWLEDGING: &str = "the acknowledgement of alarms, which needs a role";
+/// Completes the denial "cannot access …" for a silence.
+const SILENCING: &str = "this silence, which needs the access TAP to all services that it covers";
 /// How long the alert of a test fires, in milliseconds. Alertmanager waits 30 s by default before it passes an alert on.
 const TEST_LASTS: u64 = 2 * 60 * 1000;
 
@@ -33,6 +39,11 @@ pub(super) fn routes(alarms: &Arc<Alarms>) -> Vec<Route> {
             example: r#"{"comment": "restarting it"}"#;
         /// Remove the acknowledgement of an alarm
         POST "/alarms/{id}/_unacknowledge" => (alarms.clone(), unacknowledge), AnyRole(ACKNOWLEDGING);
+        /// Send no new alarms of a service or a zone for a time; this needs the access TAP to these services
+        POST "/alarms/_silences" => (alarms.clone(), silence), AnyRole(SILENCING),
+            example: r#"{"name": "west", "seconds": 7200, "comment": "new switches"}"#;
+        /// End a silence
+        DELETE "/alarms/_silences/{id}" => (alarms.clone(), unsilence), AnyRole(SILENCING);
         /// Send a test notification from this node to each receiver
         POST "/alarms/_test" => (alarms.clone(), test), Admin("the receivers of notifications");
     }
@@ -50,7 +61,7 @@ struct AcknowledgeRequest {
 async fn present(alarms: &Alarms) -> Result<(Ledger, Observation), Error> {
     let catalog = alarms.catalog(Freshness::Stale).await?;
     let ledger = Ledger::read(&catalog.durable)?;
-    let seen = ledger.with_overflow(&alarms.observe(&catalog).await?, Timestamp::now());
+    let seen = ledger.completed(&alarms.observe(&catalog).await?, Timestamp::now());
     Ok((ledger, seen))
 }
 
@@ -59,12 +70,16 @@ async fn list(alarms: Arc<Alarms>, call: Call) -> Answer<AlarmList> {
     let (mut records, unlisted) = ledger.list(&seen, now);
     records.sort_by_key(|record| (record.ended.map(Reverse), Reverse(record.description.severity)));
     let mut items: Vec<Alarm> = records.iter().map(|record| record.shown(&seen, now)).collect();
+    let mut silences = Vec::from_iter(ledger.silences.iter().filter(|one| silences::is_active(one, now)).cloned());
     if call.caller.user.is_anonymous() {
+        for silence in &mut silences {
+            (silence.by, silence.comment) = Default::default();
+        }
         for acknowledged in items.iter_mut().filter_map(|alarm| alarm.acknowledged.as_mut()) {
             (acknowledged.by, acknowledged.comment) = Default::default();
         }
     }
-    let state = |name: &str| ReceiverState {
+    let state = |name: &String| ReceiverState {
         name: name.to_owned(),
         problem: ledger.failures.get(name).cloned(),
     };
@@ -72,20 +87,71 @@ async fn list(alarms: Arc<Alarms>, call: Call) -> Answer<AlarmList> {
         items,
         unlisted,
         missing: seen.missing,
-        receivers: alarms.receiver_names().into_iter().map(state).collect(),
+        receivers: alarms.selectors().keys().map(state).collect(),
+        silences,
     })
+}
+
+fn checked_comment(title: &'static str, comment: &str) -> Result<String, Error> {
+    match comment.chars().count() > MAX_COMMENT {
+        true => Err(Error::invalid_field(title, "comment", format!("must have at most {MAX_COMMENT} characters"))),
+        false => Ok(one_line(comment.trim(), MAX_COMMENT)),
+    }
+}
+
+/// Requires the access of a person on call for all services that the silence covers.
+fn require_services(call: &Call, Silence { mesh, namespace, service, .. }: &Silence) -> Result<(), Error> {
+    let name = if namespace.is_empty() { service.clone() } else { format!("{service}.{namespace}") };
+    let action = Action::Resource {
+        access: Access::Tap,
+        kind: Kind::MeshService,
+        mesh,
+        name: &name,
+        specs: &[],
+    };
+    call.require(&[action], SILENCING)
+}
+
+async fn silence(alarms: Arc<Alarms>, call: Call, body: Input<SilenceRequest>) -> Answer<Silence> {
+    let (request, catalog) = (body.fields(&call).await?, alarms.catalog(Freshness::Stale).await?);
+    let silence = Silence {
+        by: one_line(&call.caller.user.name, MAX_COMMENT),
+        comment: checked_comment(silences::TITLE, &request.comment)?,
+        ..request.resolve(&catalog, Timestamp::now())?
+    };
+    require_services(&call, &silence)?;
+    let change = |ledger: &mut Ledger| {
+        ledger.silences.retain(|other| other.id != silence.id);
+        if ledger.silences.len() >= MAX_SILENCES {
+            return Err(Error::conflict(format_args!("there are {MAX_SILENCES} silences already: end one")));
+        }
+        ledger.silences.push(silence.clone());
+        Ok(())
+    };
+    let done = alarms.update(&call.caller.user.name, change).await;
+    call.audit_write(&format!("silence {silence} until {}", silence.until), done.as_ref().map(|((), revision)| *revision));
+    done?;
+    ok(&silence)
+}
+
+async fn unsilence(alarms: Arc<Alarms>, call: Call) -> Answer<Silence> {
+    let id = one_line(call.param("id"), 64).to_lowercase();
+    let change = |ledger: &mut Ledger| {
+        let found = ledger.silences.iter().position(|silence| silence.id == id);
+        let silence = ledger.silences.remove(found.ok_or_else(|| Error::no_kind(format!("there is no silence {id}; `ursactl alarms` lists them")))?);
+        require_services(&call, &silence).map(|()| silence)
+    };
+    let done = alarms.update(&call.caller.user.name, change).await;
+    call.audit_write(&format!("end silence {id}"), done.as_ref().map(|(_, revision)| *revision));
+    ok(&done?.0)
 }
 
 async fn acknowledge(alarms: Arc<Alarms>, call: Call, body: Input<AcknowledgeRequest>) -> Answer<Alarm> {
     let AcknowledgeRequest { comment } = body.fields(&call).await?;
-    if comment.chars().count() > MAX_COMMENT {
-        let limit = format!("must have at most {MAX_COMMENT} characters");
-        return Err(Error::invalid_field("Could not acknowledge the alarm", "comment", limit));
-    }
     let acknowledgement = Acknowledgement {
         by: one_line(&call.caller.user.name, MAX_COMMENT),
         at: Timestamp::now().rfc3339(),
-        comment: one_line(comment.trim(), MAX_COMMENT),
+        comment: checked_comment("Could not acknowledge the alarm", &comment)?,
     };
     set_acknowledgement(&alarms, &call, Some(acknowledgement)).await
 }
@@ -108,6 +174,7 @@ async fn set_acknowledgement(alarms: &Alarms, call: &Call, new: Option<Acknowled
         match ledger.records.iter_mut().find(|stored| stored.id == id) {
             Some(stored) => *stored = record,
             None if new.is_none() => {}
+            None if shown.silence.is_some() => return Err(Error::conflict(format_args!("alarm {id} is silenced, so nobody was told of it"))),
             None if has_room => ledger.records.push(record),
             None => {
                 return Err(Error::conflict(format_args!(
@@ -129,6 +196,7 @@ async fn test(alarms: Arc<Alarms>, call: Call) -> Answer<NotificationTest> {
     let record = Ledger::default().record_of(&problem, now);
     let tests = Vec::from_iter(alarms.receivers.iter().map(|receiver| send_test(receiver, record.clone())));
     let receivers = join_all(tests).await;
+    call.audit_write("test the receivers", Ok(alarms.plane.store.view().revision()));
     ok(&NotificationTest { receivers })
 }
 
@@ -138,6 +206,6 @@ async fn send_test(receiver: &Receiver, mut record: Record) -> ReceiverState {
     }
     ReceiverState {
         name: receiver.name.clone(),
-        problem: receiver.send(&[record]).await.err(),
+        problem: receiver.send(&[record], "").await.err().map(|failure| failure.reason),
     }
 }

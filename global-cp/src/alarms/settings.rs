@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 use hyper::Uri;
 use serde::{Deserialize, Serialize};
+use ursa_diagnosis::Subject;
 use ursa_runtime::{Secret, config::Problems, outbound};
 
 const MAX_RECEIVERS: usize = 16;
@@ -38,6 +39,36 @@ pub(super) struct ReceiverSettings {
     pub(super) ca_file: Option<PathBuf>,
     #[serde(default)]
     pub(super) headers: BTreeMap<String, Secret<String>>,
+    #[serde(default)]
+    meshes: Vec<String>,
+    #[serde(default)]
+    namespaces: Vec<String>,
+    #[serde(default)]
+    services: Vec<String>,
+}
+
+/// Says which alarms a receiver gets. An empty list allows all values.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Selector {
+    pub(super) meshes: Vec<String>,
+    pub(super) namespaces: Vec<String>,
+    /// Services and workloads, as `NAME` or `NAME.NAMESPACE`.
+    pub(super) services: Vec<String>,
+}
+
+/// The selector of each receiver, by its name.
+pub(super) type Selectors = BTreeMap<String, Selector>;
+
+impl Selector {
+    pub(super) fn selects_all(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(super) fn selects(&self, Subject { mesh, namespace, name, .. }: &Subject) -> bool {
+        let allows = |list: &[String], value: &String| list.is_empty() || list.contains(value);
+        let has_name = allows(&self.services, name) || self.services.contains(&format!("{name}.{namespace}"));
+        has_name && allows(&self.meshes, mesh) && allows(&self.namespaces, namespace)
+    }
 }
 
 /// The protocol of a receiver.
@@ -78,11 +109,21 @@ impl Notifications {
             problems.check(is_name, || {
                 format!("notifications.receivers: the name {name:?} must have 1 to 63 characters from a-z, 0-9, - and _")
             });
+            for (key, list) in [("meshes", &receiver.meshes), ("namespaces", &receiver.namespaces), ("services", &receiver.services)] {
+                problems.check(list.iter().all(|one| !one.is_empty() && !one.contains(['*', ',', ' ', '/'])), || {
+                    format!("notifications.receivers.{name}.{key} must be a list of whole names, such as [a, b]")
+                });
+            }
             let of_headers = outbound::headers(&receiver.headers).err().map(|why| format!("headers: {why}"));
             for problem in [receiver.url().err().map(str::to_owned), of_headers].into_iter().flatten() {
                 problems.check(false, || format!("notifications.receivers.{name}.{problem}"));
             }
         }
+    }
+
+    /// Whether no receiver gets all alarms.
+    pub(crate) fn lacks_receiver(&self) -> bool {
+        !self.receivers.values().any(|receiver| receiver.selector().selects_all())
     }
 
     /// Returns the URL of the GUI. Without `external_url`, it is made from the certificate's first extra name, or from this node's address.
@@ -98,6 +139,14 @@ impl Notifications {
 }
 
 impl ReceiverSettings {
+    pub(super) fn selector(&self) -> Selector {
+        Selector {
+            meshes: self.meshes.clone(),
+            namespaces: self.namespaces.clone(),
+            services: self.services.clone(),
+        }
+    }
+
     /// Returns the URL to which notifications are posted. An error never quotes it.
     pub(super) fn url(&self) -> Result<Uri, &'static str> {
         const INVALID: &str = "url must begin with https:// or http://, and name a host";
@@ -143,6 +192,13 @@ mod tests {
             let settings = with(json!({"type": "alertmanager", "url": given}));
             assert_eq!(settings.receivers["pager"].url().unwrap(), wanted);
         }
+    }
+
+    #[test]
+    fn a_wrong_type_is_not_also_missing() {
+        let variables = [("TYPE", "teams"), ("URL", "http://chat")].map(|(key, value)| (format!("URSA_RECEIVERS__A__{key}"), value.to_owned()));
+        let error = ursa_runtime::config::load_with_env::<Notifications>(None, variables, ()).unwrap_err().to_string();
+        assert!(error.contains("must be one of") && !error.contains("missing"), "{error}");
     }
 
     #[test]

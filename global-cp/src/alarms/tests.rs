@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::json;
-use ursa_api::alarms::{Acknowledgement, Severity, State};
+use ursa_api::alarms::{Acknowledgement, Severity, Silence, State};
 use ursa_diagnosis::{
-    Finding, Verdict,
+    Code, Finding, Sent, Subject as About, Verdict,
     check::{Check, ZoneChecks},
     incident::{Blame, Incident},
 };
@@ -16,6 +16,7 @@ use super::{
     ledger::{Ledger, MAX_OPEN},
     messages,
     problems::{self, Observation, Problem, ROLLBACK, Source, Subject, Trigger},
+    settings::{Selector, Selectors},
     tracker::Tracker,
 };
 
@@ -24,6 +25,7 @@ const NOTHING: [&str; 0] = [];
 
 struct Chat {
     tracker: Tracker,
+    selectors: Selectors,
     ledger: Ledger,
     now: Timestamp,
     is_down: bool,
@@ -31,8 +33,14 @@ struct Chat {
 
 impl Chat {
     fn new() -> Self {
+        Self::selecting(Selector::default())
+    }
+
+    fn selecting(selector: Selector) -> Self {
+        let selectors = Selectors::from([("chat".to_owned(), selector)]);
         Self {
-            tracker: Tracker::new(SETTLE),
+            tracker: Tracker::new(SETTLE, selectors.clone()),
+            selectors,
             ledger: Ledger::default(),
             now: Timestamp(1_800_000_000_000),
             is_down: false,
@@ -45,15 +53,15 @@ impl Chat {
         for _ in 0..seconds / 10 {
             self.now.0 += 10_000;
             self.tracker.advance(&mut self.ledger, seen, self.now);
-            self.ledger.prune(&["chat"], self.now);
+            self.ledger.prune(&self.selectors, self.now);
             for record in self
                 .ledger
                 .records
                 .iter_mut()
-                .filter(|one| !self.is_down && !one.is_sent_to("chat"))
+                .filter(|one| !self.is_down && !one.is_sent_to("chat") && one.is_for("chat", &self.selectors["chat"]))
             {
-                let is_known = record.sent.insert("chat".to_owned(), record.version).is_some();
-                let message = messages::slack(record, is_known, "");
+                let sent = record.sent.insert("chat".to_owned(), record.version);
+                let message = messages::slack(record, sent, "");
                 lines.extend(message.map(|message| message["text"].as_str().unwrap().lines().next().unwrap().to_owned()));
             }
         }
@@ -61,7 +69,7 @@ impl Chat {
     }
 
     fn change_leader(&mut self) {
-        self.tracker = Tracker::new(SETTLE);
+        self.tracker = Tracker::new(SETTLE, self.selectors.clone());
         self.ledger = serde_json::from_str(&serde_json::to_string(&self.ledger).unwrap()).unwrap();
     }
 }
@@ -101,8 +109,11 @@ fn observed(problems: Vec<Problem>) -> Observation {
     }
 }
 
+/// Returns the problems of these incidents without baselines, so that their alarms end without good calls.
 fn calls(incidents: &[Incident]) -> Observation {
-    observed(problems::of_calls(incidents, &[]))
+    let mut problems = problems::of_calls(incidents, &[]);
+    problems.iter_mut().for_each(|problem| problem.baselines.clear());
+    observed(problems)
 }
 
 fn warning(topic: &str, name: &str) -> Problem {
@@ -123,7 +134,9 @@ fn an_incident_is_one_message_while_its_diagnosis_and_the_leader_change() {
     assert_eq!(chat.during(100, &calls(&[fails("checkout"), fails("web")])), NOTHING);
     assert_eq!(chat.during(70, &calls(&[])), ["Resolved: checkout"]);
     assert_eq!(chat.during(3600, &calls(&[])), NOTHING);
-    assert_eq!(chat.ledger, Ledger::default());
+    assert!(chat.ledger.is_empty());
+    chat.during(10, &calls(&[fails("checkout")]));
+    assert_ne!(chat.ledger.records[0].id, before.records[0].id);
 }
 
 #[test]
@@ -169,7 +182,7 @@ fn a_silent_zone_resolves_nothing() {
     chat.during(10, &calls(&[fails("pay")]));
     seen.unavailable = [Source::Calls("east".to_owned())].into();
     assert_eq!(chat.during(600, &seen), NOTHING);
-    assert_eq!(chat.ledger.records[0].state(&seen), State::Unknown);
+    assert_eq!(chat.ledger.records[0].state(&seen).0, State::Unknown);
     seen.unavailable = [Source::Calls("north".to_owned()), Source::Checks("east".to_owned())].into();
     assert_eq!(chat.during(70, &seen), ["Resolved: pay"]);
 }
@@ -245,7 +258,7 @@ fn markup_and_control_characters_and_60_kib_stay_text() {
     let mut problem = Problem::new("Calls", Severity::Critical, Subject(1), &text, &text);
     problem.description.reason = text;
     let record = Ledger::default().record_of(&problem, Timestamp(1));
-    let message = messages::slack(&record, false, "https://ursa/gui/").unwrap();
+    let message = messages::slack(&record, None, "https://ursa/gui/").unwrap();
     let (block, fallback) = (&message["blocks"][0]["text"], message["text"].as_str().unwrap());
     let shown = block["text"].as_str().unwrap();
     assert!(block["type"] == "plain_text" && shown.chars().count() < 3000 && shown.lines().count() == 3);
@@ -253,4 +266,130 @@ fn markup_and_control_characters_and_60_kib_stay_text() {
     for markup in ["<", ">", "@here", "](", "\u{1b}", "\r", "\u{202e}"] {
         assert!(!fallback.contains(markup), "{markup:?} in {fallback}");
     }
+}
+
+fn checked(findings: Vec<Finding>) -> Observation {
+    observed(problems::of_checks(&Vec::from_iter(Check::all("guards", findings)), &[]))
+}
+
+#[test]
+fn every_code_reaches_a_receiver_or_says_why_not() {
+    for &code in Code::ALL {
+        let wanted = match code.sent() {
+            Sent::Failures => ["Critical: x", ""],
+            Sent::Warnings => ["Critical: x", "Warning: x"],
+            Sent::AsWarning => ["Warning: x"; 2],
+            Sent::Never(reason) => {
+                assert!(!reason.is_empty());
+                [""; 2]
+            }
+        };
+        assert_eq!(Code::find(code.name()), Some(code), "its name is taken");
+        for (verdict, wanted) in [Verdict::Failed, Verdict::Warning].into_iter().zip(wanted) {
+            let (mut chat, finding) = (Chat::new(), Finding::new(verdict, "x", "").code(code).about(About::mesh("default")));
+            assert_eq!(chat.during(70, &checked(vec![finding])).concat(), wanted, "{code:?}");
+            for alert in chat.ledger.records.iter().flat_map(|record| messages::alerts(record, "", "", chat.now)) {
+                assert_eq!([&alert["labels"]["code"], &alert["labels"]["mesh"]], [code.name(), "default"]);
+            }
+        }
+    }
+}
+
+#[test]
+fn each_mesh_has_its_own_alarm_and_a_further_subject_is_sent() {
+    let seen = |all: &[(&str, &str)]| {
+        let finding = |(mesh, name): &(&str, &str)| Finding::new(Verdict::Failed, *name, "").about(About::named("MeshJWT", name).in_mesh(mesh));
+        checked(all.iter().map(finding).collect())
+    };
+    let (mut chat, all) = (Chat::new(), [("a", "x"), ("b", "x"), ("b", "y")]);
+    assert_eq!(chat.during(70, &seen(&all[..1])), ["Critical: x (mesh a)"]);
+    assert_eq!(chat.during(70, &seen(&all[..2])), ["Critical: x (mesh b)"]);
+    assert_eq!(chat.during(50, &seen(&all)), NOTHING, "it has not settled");
+    assert_eq!(chat.during(300, &seen(&all)), ["Worse: y (mesh b)"]);
+    assert_eq!(chat.during(300, &seen(&all[2..])), ["Resolved: x (mesh a)"]);
+}
+
+#[test]
+fn an_upgrade_resolves_no_alarm_of_a_check() {
+    let mut chat = Chat::new();
+    let earlier = Problem::new("Check", Severity::Critical, Subject::of(&["check", "", "guards"]), "old", "");
+    chat.during(70, &observed(vec![earlier]));
+    let finding = Finding::new(Verdict::Failed, "new", "").about(About::mesh("default"));
+    assert!(chat.during(300, &checked(vec![finding])).iter().all(|line| line == "Critical: new"));
+}
+
+#[test]
+fn an_alarm_that_gets_worse_is_sent_again_and_loses_its_acknowledgement() {
+    let bad = |what, share, summary: &str| {
+        let mut incident = fails("pay");
+        (incident.alarm.what, incident.alarm.share, incident.summary) = (what, share, summary.to_owned());
+        incident
+    };
+    let (mut chat, denied) = (Chat::new(), bad(Kind::Refused, 0.6, "denied"));
+    assert_eq!(chat.during(10, &calls(&[bad(Kind::Refused, 0.1, "denied")])), ["Critical: denied"]);
+    assert_eq!(chat.during(100, &calls(std::slice::from_ref(&denied))), NOTHING, "the first minute fills up");
+    chat.ledger.records[0].acknowledge(Some(Acknowledgement::default()));
+    assert_eq!(chat.during(100, &calls(&[denied, bad(Kind::Failed, 0.2, "some")])), ["Worse: some"]);
+    assert_eq!(chat.ledger.records[0].acknowledged, None);
+    chat.change_leader();
+    for (share, wanted) in [(0.3, ""), (1.0, "Worse: more"), (0.2, ""), (1.0, "")] {
+        assert_eq!(chat.during(100, &calls(&[bad(Kind::Failed, share, "more")])).concat(), wanted);
+    }
+    let alerts = messages::alerts(&chat.ledger.records[0], "", "", chat.now);
+    let stages = Vec::from_iter(alerts.iter().map(|alert| [&alert["labels"]["code"], &alert["labels"]["escalation"]]));
+    assert_eq!(json!(stages), json!([["calls-denied", null], ["calls-fail", "1"], ["calls-fail", "2"]]));
+}
+
+#[test]
+fn an_alarm_without_calls_is_never_resolved() {
+    let (mut chat, failing, quiet) = (Chat::new(), observed(problems::of_calls(&[fails("pay")], &[])), calls(&[]));
+    chat.during(10, &failing);
+    for (pause, wanted) in [(300, ""), (3600, "Worse: pay")] {
+        assert_eq!(chat.during(pause, &quiet), NOTHING);
+        assert_eq!(chat.ledger.records[0].state(&quiet).0, State::Unknown);
+        assert_eq!(chat.during(100, &failing).concat(), wanted);
+    }
+    assert_eq!(chat.during(86_000, &quiet), NOTHING);
+    chat.change_leader();
+    assert_eq!(chat.during(500, &quiet), ["Closed without evidence: pay"]);
+}
+
+#[test]
+fn a_silence_covers_a_cause_and_its_consequences_until_it_ends() {
+    let mut chat = Chat::new();
+    let silence = |service: &str| Silence {
+        service: service.to_owned(),
+        until: Timestamp(chat.now.0 + 600_000).rfc3339(),
+        ..Silence::default()
+    };
+    chat.ledger.silences = ["pay", "cart", "db"].map(silence).into();
+    let all = [fails("cart"), fails("pay"), follows("web", "pay"), fails("pay.b"), follows("db", "pay.b")];
+    assert_eq!(chat.during(300, &calls(&all)), ["Critical: pay.b"]);
+    assert_eq!(chat.during(290, &calls(&all[1..])), NOTHING);
+    assert_eq!(chat.during(300, &calls(&all[1..])), ["Critical: pay"]);
+    assert_eq!(chat.ledger.silences, []);
+}
+
+#[test]
+fn a_receiver_gets_the_alarms_that_affect_what_it_selects() {
+    let list = |name: &str| Vec::from_iter((!name.is_empty()).then(|| name.to_owned()));
+    for (mesh, namespace, service, count) in [("", "shop", "", 1), ("default", "", "web", 1), ("", "", "web.shop", 1), ("other", "shop", "", 0)] {
+        let mut chat = Chat::selecting(Selector { meshes: list(mesh), namespaces: list(namespace), services: list(service) });
+        assert_eq!(chat.during(100, &calls(&[fails("pay"), fails("db")])), NOTHING);
+        assert_eq!(chat.during(100, &calls(&[fails("pay"), follows("web.shop", "pay")])), ["Critical: pay"][..count]);
+        assert_eq!(chat.during(3700, &calls(&[])), ["Resolved: pay"][..count]);
+        assert!(chat.ledger.is_empty());
+    }
+}
+
+#[test]
+fn a_node_without_a_receiver_is_named_until_no_node_has_it() {
+    let (mut ledger, without) = (Ledger::default(), problems::NodeReport::default());
+    let mut with = without.clone();
+    with.receivers.insert("chat".to_owned());
+    ledger.report(1, &with, &[1, 2]);
+    ledger.report(2, &without, &[1, 2]);
+    assert_eq!(super::failing_receivers(Ok(ledger.clone()))[0].message, "While node 2 leads, nothing is sent to chat");
+    ledger.report(2, &without, &[2]);
+    assert!(ledger.is_empty());
 }

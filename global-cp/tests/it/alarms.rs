@@ -1,12 +1,12 @@
 //! Tests notifications of real nodes, with a real Alertmanager, a webhook in Slack's place, and a receiver that hangs.
 
-use std::process::Stdio;
+use std::{collections::BTreeSet, process::Stdio};
 
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use ursa_test_kit::{wait, webhook::Webhook};
 
-use crate::nodes::{Cluster, init};
+use crate::nodes::{Cluster, init, run};
 
 const LINK: &str = "https://ursa.example.com/gui/#/alarms/";
 
@@ -107,7 +107,7 @@ async fn an_incident_is_one_message_over_a_change_of_leader_and_beside_a_receive
     let alert = wait::until("Alertmanager pages", async || pager.documents().pop()).await["alerts"][0].take();
     assert_eq!(
         alert["labels"],
-        json!({"alertname": "UrsaAlarmZone", "alarm": id, "severity": "critical", "zone": "north"})
+        json!({"alertname": "UrsaAlarmZone", "alarm": id, "code": "zone-offline", "severity": "critical", "zone": "north"})
     );
     assert_eq!(alert["generatorURL"], format!("{LINK}{id}"));
 
@@ -180,4 +180,87 @@ async fn without_a_receiver_only_an_acknowledgement_is_stored_and_it_outlives_a_
     send(&cluster, 1, "DELETE", "/zones/north", None).await;
     listed(&cluster, 1, "it is resolved", |list| of_zone(list)["state"] == "resolved").await;
     assert_eq!(status(&cluster, &path, json!({})).await, 409);
+}
+
+/// Returns a MeshTrust whose CA expires in 23 hours.
+fn expiring_trust(mesh: &str) -> Value {
+    let (domain, now) = ("old.example".parse().unwrap(), time::OffsetDateTime::now_utc());
+    let made = now - ursa_pki::ca::CA_LIFE + time::Duration::minutes(23 * 60 + 30);
+    let bundle = json!({"type": "Pem", "pem": {"value": ursa_pki::CertificateAuthority::generate(&domain, made).unwrap().cert_pem}});
+    json!({"type": "MeshTrust", "mesh": mesh, "name": "old", "spec": {"trustDomain": "old.example", "caBundles": [bundle]}})
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expiring_ca_reaches_the_team_of_its_mesh_and_a_silenced_zone_reaches_nobody() {
+    init();
+    let mut cluster = Cluster::prepare(1);
+    let (all, team) = (Webhook::start().await, Webhook::start().await);
+    let receivers = json!({"all": {"type": "slack", "url": all.url}, "team": {"type": "slack", "url": team.url, "meshes": ["b"]}});
+    configure(&cluster, &receivers);
+    cluster.start_all().await;
+    send(&cluster, 1, "PUT", "/zones/north", Some(json!({"type": "Zone", "name": "north", "enabled": false}))).await;
+    for (name, seconds) in [("nort", 60), ("", 60), ("north", 0), ("north", 7 * 86_400 + 1)] {
+        let answer = cluster.call(1, "POST", "/alarms/_silences", Some(&json!({"name": name, "seconds": seconds}))).await;
+        assert_eq!(answer.unwrap().0, 400, "{name} {seconds}");
+    }
+    let silence = send(&cluster, 1, "POST", "/alarms/_silences", Some(json!({"name": "north", "seconds": 7 * 86_400}))).await;
+    add_zone(&cluster).await;
+    for mesh in ["a", "b"] {
+        send(&cluster, 1, "PUT", &format!("/meshes/{mesh}"), Some(json!({"type": "Mesh", "name": mesh}))).await;
+        send(&cluster, 1, "PUT", &format!("/meshes/{mesh}/meshtrusts/old"), Some(expiring_trust(mesh))).await;
+    }
+    for (chat, mesh) in [(&all, "a"), (&all, "b"), (&team, "b")] {
+        chat.wait_for(&format!("Warning: A CA of trust domain old.example expires in 23h (mesh {mesh})")).await;
+    }
+    assert_eq!(all.texts_with("north"), [""; 0]);
+    assert_eq!(of_zone(&cluster.get(1, "/alarms").await)["silence"], silence["id"]);
+    send(&cluster, 1, "DELETE", &format!("/alarms/_silences/{}", silence["id"].as_str().unwrap()), None).await;
+    all.wait_for("Critical: Zone north").await;
+    assert_eq!(team.texts_with("").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_after_is_obeyed_and_a_refused_message_holds_up_no_other() {
+    init();
+    let (mut cluster, chat) = (Cluster::prepare(1), Webhook::start().await);
+    chat.refuse("Zone north", 4);
+    configure(&cluster, &json!({"chat": {"type": "slack", "url": chat.url}}));
+    cluster.start_all().await;
+    add_zone(&cluster).await;
+    chat.wait_for("Zone north").await;
+    send(&cluster, 1, "PUT", "/zones/south", Some(json!({"type": "Zone", "name": "south", "enabled": true}))).await;
+    chat.wait_for("Zone south").await;
+    let times = chat.times();
+    assert!((times[1] - times[0]).as_secs() >= 4, "{times:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_ends_the_alerts_that_its_backup_lacks_and_uses_no_id_again() {
+    init();
+    let mut cluster = Cluster::prepare(1);
+    let (pager, address) = (Webhook::start().await, format!("{}:9093", cluster.ip(1)));
+    let Some(_alertmanager) = alertmanager(&cluster, &address, &pager) else {
+        return;
+    };
+    configure(&cluster, &json!({"pager": {"type": "alertmanager", "url": format!("http://{address}")}}));
+    cluster.start_all().await;
+    let [config, key, file, data] = ["node1.yaml", "key", "b.age", "data1"].map(|name| cluster.path(name));
+    let done = |args: &[&str]| {
+        let output = run(args);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let recipient = done(&["backup", "keys", "--out", &key]);
+    done(&["backup", "--config", &config, "--out", &file, "--recipient", recipient.trim()]);
+    add_zone(&cluster).await;
+    let old = wait::until("Alertmanager pages", async || pager.documents().pop()).await["groupLabels"].take();
+    cluster.stop(1).await;
+    std::fs::remove_dir_all(&data).unwrap();
+    done(&["restore", "--from", &file, "--identity", &key, "--config", &config, "--data-dir", &data]);
+    cluster.start_all().await;
+    wait::until("the token is written", async || crate::nodes::data(&cluster, 1, "admin-user-token").exists()).await;
+    add_zone(&cluster).await;
+    let pages = async || BTreeSet::from_iter(pager.documents().iter().map(|page| (page["groupLabels"] == old, page["status"] == "firing")));
+    let wanted = BTreeSet::from([(true, true), (true, false), (false, true)]);
+    wait::for_state("only the old alert ends", pages, |all| *all == wanted).await;
 }

@@ -1,6 +1,6 @@
 //! The alarms of the global control plane, for the person on call: `GET /alarms` and the routes below it.
 use serde::{Deserialize, Serialize};
-use ursa_traffic::picture::Missing;
+use ursa_traffic::{Callee, Caller, picture::Missing, verdict::Assessment};
 
 /// The name of the Config in which the global control plane records its alarms.
 pub const RECORD: &str = "ursa-alarms";
@@ -16,6 +16,7 @@ pub struct AlarmList {
     /// The zones whose calls or checks are not known. They may have further problems.
     pub missing: Vec<Missing>,
     pub receivers: Vec<ReceiverState>,
+    pub silences: Vec<Silence>,
 }
 
 /// One incident: bad calls, a failed check or a rollback.
@@ -38,6 +39,18 @@ pub struct Alarm {
     pub acknowledged: Option<Acknowledgement>,
     /// The receivers that have accepted a notification about the alarm.
     pub notified: Vec<String>,
+    /// The evidence for the state, such as the calls that have succeeded. It is absent if the summary says all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub assessment: Option<Assessment>,
+    /// When the alarm last got worse and was sent again, in RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub escalated: Option<String>,
+    /// The id of the silence that covers the alarm.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silence: Option<String>,
+    /// The services whose bad calls belong to the alarm now.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub affected: Vec<Callee>,
 }
 
 /// The description of an alarm's problem: its severity, its place, its cause and advice.
@@ -61,6 +74,39 @@ pub struct Description {
     pub service: String,
     /// The path segments of the GUI's page with the details.
     pub page: Vec<String>,
+    /// In an alarm about calls: the called service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub called: Option<Callee>,
+    /// One of the workloads whose calls to that service are bad.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caller: Option<Caller>,
+}
+
+/// Keeps the new alarms of a service or a zone from being sent, for a time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct Silence {
+    pub id: String,
+    /// The mesh. Like `zone`, `namespace` and `service`, it is empty if the silence covers all.
+    pub mesh: String,
+    pub zone: String,
+    pub namespace: String,
+    /// The name of a service or a workload.
+    pub service: String,
+    /// The end, in RFC 3339.
+    pub until: String,
+    /// The user's name. Like the comment, it is empty for a reader without a token.
+    pub by: String,
+    pub comment: String,
+}
+
+/// Formats what the silence covers, as in `pay.shop of mesh default in zone west`.
+impl std::fmt::Display for Silence {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if self.service.is_empty() { "everything" } else { &self.service })?;
+        let parts = [(".", &self.namespace), (" of mesh ", &self.mesh), (" in zone ", &self.zone)];
+        parts.iter().filter(|(_, value)| !value.is_empty()).try_for_each(|(before, value)| write!(f, "{before}{value}"))
+    }
 }
 
 /// How urgent an alarm is.
@@ -93,7 +139,7 @@ pub enum State {
     /// The problem is gone, but not yet for long enough.
     Recovering,
     Resolved,
-    /// The zone or node that reported the problem does not respond.
+    /// The zone or node that reported the problem does not respond, or no call shows whether it is over.
     #[default]
     #[serde(other)]
     Unknown,

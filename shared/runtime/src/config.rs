@@ -97,6 +97,7 @@ where
 /// Reads `C` out of the merged layers. serde stops at the first problem, so each invalid value is noted and removed, and the rest is read
 /// again.
 fn extract<C: DeserializeOwned>(layers: &mut [Layer], problems: &mut Vec<String>) -> Option<C> {
+    let mut removed = Vec::new();
     while problems.len() < MAX_PROBLEMS {
         let mut merged = Map::new();
         layers.iter().for_each(|layer| layer.cover(&mut merged));
@@ -114,9 +115,12 @@ fn extract<C: DeserializeOwned>(layers: &mut [Layer], problems: &mut Vec<String>
         match source.as_deref() {
             // The log is not set up yet.
             Some(variable) if is_foreign => eprintln!("warning: {variable} is no setting of this program, and has no effect"),
+            // The key is missing only because its invalid value was removed.
+            None if removed.contains(&problem.path) => {}
             source => problems.push(problem.sentence(source)),
         }
         source?;
+        removed.push(problem.path);
     }
     None
 }

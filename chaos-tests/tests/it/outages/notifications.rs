@@ -38,6 +38,43 @@ pub async fn add_chat(mesh: &mut Mesh, settle: &str) -> Webhook {
 }
 
 #[tokio::test]
+async fn a_firewall_before_a_zones_control_plane_is_one_warning_and_fails_a_wait_for_all() {
+    let Some(mut mesh) = Mesh::start().await else { return };
+    let chat = add_chat(&mut mesh).await;
+    mesh.add_service("cart", 2).await;
+    mesh.add_service("pay", 1).await;
+    mesh.call(&["cart"], 1, 5).await;
+    let ursactl = async |words: &str| {
+        let (succeeded, output, notes) = mesh.clouds.ursactl_with_notes(&Vec::from_iter(words.split(' '))).await.unwrap();
+        (succeeded, output + &notes)
+    };
+    let nft = async |rules: &str| {
+        let mut command = tokio::process::Command::new("nft");
+        command.arg(rules);
+        assert!(mesh.clouds.host("west").start(command).await.unwrap().wait().await.unwrap().success());
+    };
+    wait::for_state("calls are counted", async || ursactl("traffic").await, |(_, text)| text.contains("cart")).await;
+    let (is_silenced, text) = ursactl("alarms silence pay --for 1h").await;
+    assert!(is_silenced && text.contains("silence of pay of mesh default until"), "{text}");
+
+    nft("add table ip cut; add chain ip cut in { type filter hook input priority 0; }; add rule ip cut in tcp flags & rst != 0 accept; \
+         add rule ip cut in tcp dport 5678 reject with tcp reset; add rule ip cut in tcp sport 5678 reject with tcp reset").await;
+    // The zone notices at once that all connections are gone if it has something to send.
+    let timeout = json!({"rules": [{"default": {"idleTimeout": "7m"}}]});
+    mesh.global().put(resource("MeshTimeout", "idle", timeout)).await.unwrap();
+    let warning = "No proxy of west reaches its control plane. Calls still work";
+    chat.wait_for(&format!("Warning: {warning}")).await;
+    let (is_well, text) = ursactl("check").await;
+    assert!(is_well && text.contains(warning), "{text}");
+    let (is_done, text) = ursactl("delete meshtimeout idle --wait=all --timeout 5s").await;
+    assert!(!is_done && text.contains("proxies of zone west are not connected") && text.contains("cart-1"), "{text}");
+
+    nft("delete table ip cut").await;
+    chat.wait_for(&format!("Resolved: {warning}")).await;
+    assert_eq!(chat.texts_with("cannot call"), [""; 0]);
+}
+
+#[tokio::test]
 async fn a_chain_of_failures_is_one_message_and_a_rollback_is_another() {
     let Some(mut mesh) = Mesh::start().await else { return };
     let chat = add_chat(&mut mesh, "4s").await;

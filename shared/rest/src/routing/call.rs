@@ -242,7 +242,7 @@ impl Call {
     }
 
     /// Requires the caller to be an administrator, or to have a role that allows one of the actions.
-    pub(crate) fn require(&self, actions: &[Action<'_>], what: impl std::fmt::Display) -> Result<(), Error> {
+    pub fn require(&self, actions: &[Action<'_>], what: impl std::fmt::Display) -> Result<(), Error> {
         let roles = self.roles();
         if actions.iter().any(|action| roles.allow(action)) {
             return Ok(());
