@@ -87,7 +87,10 @@ async fn start(fleet: &Fleet, dir: &Path, bin: &Path, program: &str, more: Value
 
 /// Adds a resource as a user does: previews the change, then applies it.
 async fn apply(tab: &Tab, resource: &Value, wanted: &str) -> anyhow::Result<()> {
+    tab.click("//nav/a[.='Policies']").await?;
+    tab.shows("Apply").await?;
     tab.click("//nav/a[.='Apply']").await?;
+    tab.shows("Show what would change").await?;
     tab.write("//textarea", &resource.to_string()).await?;
     tab.click("//button[.='Show what would change']").await?;
     tab.shows("create MeshAccessLog marked").await?;

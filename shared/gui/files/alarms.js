@@ -1,24 +1,17 @@
-// Shows alarms with the control plane's own texts: what is wrong with calls, why, and what to do.
+// Lists the alarms about calls, one line each, with the control plane's own texts. Each line links to the page of its incident.
 import { html, useEffect, useRef, useState } from './preact.js';
-import { Cause } from './cause.js';
 import { Skippable } from './keyboard.js';
-import { ServiceLinks } from './links.js';
 import { useLive } from './live.js';
-import { plural, rate } from './numbers.js';
 import { Ago, Badge, Words, to } from './parts.js';
-import { Service, keyOf, mapOf, pageOf, qualified, whyOf } from './services.js';
-import { moment } from './times.js';
-
-/** Maximum number of callers or services that a card names. */
-const NAMED = 4;
+import { idOf, keyOf } from './services.js';
 
 const alarmKey = ({ what, mesh, service }) => `${what} ${keyOf(mesh, service)}`;
 
 /** Returns the services that an alarm is about. An alarm about an ingress has several. */
 export const servicesOf = ({ service, services }) => services ?? [service];
 
-/** Whether an alarm is confirmed and not yet recovering. */
-export const isAcute = ({ certain, recovering }) => certain && recovering === undefined;
+/** Whether an alarm is confirmed, has calls, and is not yet recovering. */
+export const isAcute = ({ certain, recovering, unknown }) => certain && !unknown && recovering === undefined;
 
 /** Polls the alarms of one mesh, or of all. `alarms` is missing before the first answer, and if the control plane counts no calls. */
 export function useAlarms(mesh) {
@@ -32,45 +25,12 @@ export function useAlarms(mesh) {
 /** Returns the class that colours a group of alarms. */
 export const kindOf = (alarms) => (alarms.some(isAcute) ? 'bad' : alarms.length ? 'fair' : 'good');
 
-function wordOf({ certain, recovering, root }) {
+/** Returns the word for an alarm's state. */
+export function wordOf({ certain, recovering, root, unknown }) {
+  if (unknown) return 'unknown';
   if (recovering !== undefined) return 'recovering';
   if (!certain) return 'notice';
   return root ? 'consequence' : 'alarm';
-}
-
-const Title = ({ alarm, isOver }) => html`<${Badge} kind=${isOver ? 'good' : kindOf([alarm])}>${isOver ? 'over' : wordOf(alarm)}<//>
-  ${' '}${alarm.summary}${alarm.mesh !== 'default' && html` <span class="quiet">in mesh ${alarm.mesh}</span>`}`;
-
-function Links({ alarm: { mesh, service, what, services = [], callers = [] } }) {
-  // Link to Why only if a caller and its service are known. An alarm with several services and several callers does not say who calls which.
-  const caller = (services.length < 2 || callers.length === 1) && callers[0];
-  const links = [
-    [caller && whyOf({ mesh, from: caller, to: service }), 'Why?'],
-    [mapOf(mesh, service), 'Show on the map'],
-    [services.length < 2 && pageOf(mesh, service), `Service ${qualified(service.name, service.namespace)}`],
-  ];
-  return html`<span class="links">${links.filter(([href]) => href).map(([href, text]) => html`<a href=${href}>${text}</a> `)}</span>
-    ${services.length < 2 && html`<${ServiceLinks} mesh=${mesh} service=${service} failed=${what !== 'slow'} />`}`;
-}
-
-const firstOf = (items, total, show) => html`${items.slice(0, NAMED).map((item, at) => html`${at > 0 && ', '}${show(item)}`)}${total > NAMED && ', …'}`;
-
-function Details({ alarm }) {
-  const { mesh, callers = [], callerCount = callers.length, services, since, callsPerSecond, reason, advice } = alarm;
-  const caller = ({ zone, namespace, workload }) => html`<a href=${to('traffic', workload)}>${qualified(workload, namespace)}</a> in ${zone}`;
-  return html`<p><${Words} text=${reason} /></p>
-    ${advice && html`<p><b>What to do:</b> <${Words} text=${advice} /></p>`}
-    <p class="quiet">since ${moment(since)}, <${Ago} time=${since} /> · ${rate(callsPerSecond)} calls/s ·
-      ${' '}${plural(callerCount, 'caller')}: ${firstOf(callers, callerCount, caller)}
-      ${services && html` · ${plural(services.length, 'service')}:
-        ${' '}${firstOf(services, services.length, (service) => html`<${Service} mesh=${mesh} service=${service} />`)}`}</p>
-    <p><${Links} alarm=${alarm} /></p>`;
-}
-
-/** Groups the alarms that have the same cause, because one rollback ends all of them. */
-function casesOf(alarms) {
-  const cases = Map.groupBy(alarms, (alarm) => (alarm.cause ? `revision ${alarm.cause.revision}` : alarmKey(alarm)));
-  return [...cases].map(([key, all]) => ({ key, all }));
 }
 
 /** Screen readers name at most this many alarms at once. */
@@ -91,30 +51,10 @@ function Announcer({ alarms }) {
   return html`<p class="unseen" role="status">${text}</p>`;
 }
 
-/** Shows a card for each alarm. `alarms` is missing while they are unknown. */
-export function Alarms({ alarms }) {
-  const [rolledBack, remember] = useState([]);
-  const now = casesOf(alarms ?? []);
-  // A user who has rolled a change back wants to see the result. The alarm stops naming that change before the result arrives.
-  const over = rolledBack.filter(({ key }) => !now.some((other) => other.key === key)).map((one) => ({ ...one, isOver: true }));
-  const Case = ({ key, all, isOver }) => html`<section key=${key} class="case ${isOver ? 'good' : kindOf(all)} ${all[0].root ? 'consequence' : ''}">
-    ${all.map((alarm) => html`<h3><${Title} alarm=${alarm} isOver=${isOver} /></h3>${!isOver && html`<${Details} alarm=${alarm} />`}`)}
-    ${all[0].cause && html`<${Cause} alarm=${all[0]} onStart=${() => remember((old) => [...old.filter((one) => one.key !== key), { key, all }])} />`}
-  </section>`;
-  const cases = [...now, ...over];
-  // Put the cards with a cause in their own column, so that other cards do not move their button. If there are none, that column holds the root causes.
-  const hasCause = ({ all }) => Boolean(all[0].cause);
-  const isFirst = cases.some(hasCause) ? hasCause : ({ all }) => !all[0].root;
-  const columns = [cases.filter(isFirst), cases.filter((one) => !isFirst(one))];
-  return html`<${Announcer} alarms=${alarms} />
-    ${cases.length > 0 && html`<h2 class="unseen">What is wrong</h2><${Skippable} size=${cases.length} stops=${8} what="alarms">
-      <div class="cases">${columns.map((column, at) => column.length > 0 && html`<div key=${at}>${column.map(Case)}</div>`)}</div><//>`}`;
-}
-
-/** Lists alarms in short form, for pages with another main topic. */
-export const AlarmLines = ({ alarms }) => html`<${Announcer} alarms=${alarms} />
+/** Lists alarms. With `isShort`, it leaves out their reasons. `alarms` is missing while they are unknown. */
+export const Alarms = ({ alarms, isShort }) => html`<${Announcer} alarms=${alarms} />
   ${alarms?.length > 0 && html`<div class="lines ${kindOf(alarms)}">
-    <${Skippable} size=${alarms.length} stops=${3} what="alarms"><ul>${alarms.map((alarm) => html`<li key=${alarmKey(alarm)}>
-      <b><${Title} alarm=${alarm} /></b> <span class="whole quiet">began <${Ago} time=${alarm.since} /></span>
-      <div><${Words} text=${alarm.reason} /></div><${Links} alarm=${alarm} />
-      ${alarm.cause && html`<a href="#/traffic">See the change, and roll it back</a>`}</li>`)}</ul><//></div>`}`;
+    <${Skippable} size=${alarms.length} what="alarms"><ul>${alarms.map((alarm) => html`<li key=${alarmKey(alarm)}>
+      <${Badge} kind=${kindOf([alarm])}>${wordOf(alarm)}<//> <a href=${to('alarms', idOf(alarm.mesh, alarm.service))}><b>${alarm.summary}</b></a>
+      ${' '}<span class="whole quiet">${alarm.mesh !== 'default' && `in mesh ${alarm.mesh}, `}began <${Ago} time=${alarm.since} /></span>
+      ${(!isShort || alarm.cause) && html`<div><${Words} text=${alarm.reason} /></div>`}</li>`)}</ul><//></div>`}`;

@@ -4,6 +4,7 @@ import { followEvents, onTrouble, token } from './api.js';
 import { Apply } from './editor.js';
 import { AllEvents } from './events.js';
 import { History, Revision } from './history.js';
+import { Incident } from './incident.js';
 import { Skip } from './keyboard.js';
 import { Collection } from './lists.js';
 import { MeshMap } from './map.js';
@@ -51,7 +52,7 @@ function page(address) {
   if (first === 'nodes') return html`<${Nodes} />`;
   if (first === 'events') return html`<${AllEvents} subject=${address.slice(1)} />`;
   if (first === 'apply') return html`<${Apply} />`;
-  if (first === 'alarms') return html`<${OnCall} wanted=${second} />`;
+  if (first === 'alarms') return second ? html`<${Incident} wanted=${second} />` : html`<${OnCall} />`;
   if (first === 'map') return html`<${MeshMap} wanted=${second} />`;
   if (first === 'tap') return html`<${Tap} />`;
   if (first === 'why') return html`<${Why} />`;
@@ -107,12 +108,11 @@ function App() {
     <header>
       <${Skip} target=${main}>Skip to content<//>
       <a class="brand" href="#/"><img src="icon.svg" alt="" width="24" height="24" /> Ursa <span class="quiet">${site && plane}</span></a>
-      <${Menu} address=${shown} isZone=${Boolean(site?.zone)} />
-      <span class="who"><${Who} /></span>
+      <${Menu} address=${shown} isZone=${Boolean(site?.zone)}><span class="who"><${Who} /></span><//>
     </header>
     <${Trouble} />
     <main key=${shown.join('/')} ref=${main} tabindex="-1">${page(shown)}</main>
-    <footer class="quiet">${site?.hostname} ${site?.version}</footer>`;
+    <footer class="quiet">${site?.hostname} ${site?.version?.split('.ursa.').at(-1)}</footer>`;
 }
 
 // `ursactl gui` passes a key in the URL. Store it as the token, and remove it from the URL.

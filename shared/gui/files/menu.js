@@ -3,13 +3,18 @@ import { html, useState } from './preact.js';
 import { useAnswer, withoutHash } from './parts.js';
 import { isService, parseKri } from './services.js';
 
-const MENU = [
-  ['', 'Overview'], ['alarms', 'Alarms'], ['map', 'Map'], ['traffic', 'Traffic'], ['tap', 'Tap'], ['why', 'Why'], ['services', 'Services'],
-  ['dataplanes', 'Proxies'], ['zones', 'Zones'], ['meshes', 'Meshes'], ['policies', 'Policies'], ['rollouts', 'Rollouts'], ['history', 'History'],
-  ['events', 'Events'], ['apply', 'Apply'],
+/** The tabs. Each has the path and the title of its pages, and opens the first. */
+const TABS = [
+  [['', 'Overview']],
+  [['alarms', 'Alarms']],
+  [['traffic', 'Traffic'], ['map', 'Map'], ['tap', 'Tap'], ['why', 'Why']],
+  [['services', 'Services'], ['dataplanes', 'Proxies'], ['zones', 'Zones'], ['meshes', 'Meshes'], ['nodes', 'Nodes']],
+  [['policies', 'Policies'], ['rollouts', 'Rollouts'], ['apply', 'Apply']],
+  [['history', 'History'], ['events', 'Events']],
 ];
+const MENU = TABS.flat();
 const GLOBAL_ONLY = ['alarms', 'zones', 'rollouts'];
-const TITLES = new Map([...MENU, ['login', 'Log in'], ['nodes', 'Nodes'], ['meshservices', 'Services']]);
+const TITLES = new Map([...MENU, ['login', 'Log in'], ['meshservices', 'Services']]);
 
 /** Returns the path of the menu entry that an address belongs to. `kinds` lists the resource types. */
 function sectionOf([first = '', , third], kinds) {
@@ -33,12 +38,16 @@ export function titleOfPage(address) {
   return (isList && TITLES.get(last)) || name;
 }
 
-/** Shows the menu. On a narrow screen a button opens it. */
-export function Menu({ address, isZone }) {
+/** Shows the tabs, then `children`, then the pages of the open tab. On a narrow screen a button opens the tabs. */
+export function Menu({ address, isZone, children }) {
   const [isOpen, open] = useState(false);
   const { answer } = useAnswer('/_resources');
   const section = sectionOf(address, answer?.resources ?? []);
+  const tabs = TABS.map((pages) => pages.filter(([path]) => !isZone || !GLOBAL_ONLY.includes(path))).filter((pages) => pages.length);
+  const current = tabs.find((pages) => pages.some(([path]) => path === section)) ?? [];
+  const link = ([path, title], state) => html`<a href=${`#/${path}`} aria-current=${state || undefined}>${title}</a>`;
   return html`<button class="menu" aria-expanded=${String(isOpen)} onClick=${() => open(!isOpen)}>Menu</button>
-    <nav onClick=${() => open(false)}>${MENU.filter(([path]) => !isZone || !GLOBAL_ONLY.includes(path)).map(([path, title]) => html`
-      <a href=${`#/${path}`} aria-current=${section === path ? 'page' : undefined}>${title}</a>`)}</nav>`;
+    <nav class="tabs" aria-label="Main" onClick=${() => open(false)}>${tabs.map((pages) => link(pages[0], pages === current && 'true'))}</nav>
+    ${children}
+    ${current.length > 1 && html`<nav class="pages" aria-label=${current[0][1]}>${current.map((page) => link(page, page[0] === section && 'page'))}</nav>`}`;
 }

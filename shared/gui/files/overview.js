@@ -1,6 +1,6 @@
 // The Overview page: the health of the mesh, what needs attention, and the latest events.
 import { html } from './preact.js';
-import { AlarmLines, kindOf, useAlarms } from './alarms.js';
+import { Alarms, kindOf, useAlarms } from './alarms.js';
 import { Events } from './events.js';
 import { colourOf, isFault, rankOf, useReport, useServices } from './health.js';
 import { useLost } from './lost.js';
@@ -70,7 +70,7 @@ export function Overview() {
   return html`<h1>Overview</h1>
     <${Problem} error=${report.error ?? error ?? failure} />
     <${Headline} report=${report} />
-    <${AlarmLines} alarms=${alarms} />
+    <${Alarms} alarms=${alarms} />
     <${Findings} report=${report} alarms=${alarms} />
     <${RolloutLines} />
     <${Shown} path="/global-insight">${({ dataplanes, policies }) => html`<div class="cards">

@@ -54,7 +54,8 @@ const CALL_COLUMNS = [
   ['Instance', ({ instance }) => visible(instance) || 'none', 'end'],
 ];
 
-function Running({ mesh, service, failed }) {
+/** Runs a tap. `heading` is the tag of its title. */
+export function Running({ mesh, service, failed, heading = 'h1' }) {
   const [filter, setFilter] = useState({ by: '', from: '', path: '', failed });
   const [isStopped, stop] = useState(false);
   const query = new URLSearchParams(Object.entries({ follow: true, ...filter }).filter(([, value]) => value));
@@ -68,7 +69,7 @@ function Running({ mesh, service, failed }) {
   const top = update?.top;
   const sums = [[VIEWS.find(([by]) => by === filter.by)[1], ({ name, reason }) => html`<${Named} text=${name} reason=${reason} />`], ...FIGURES];
   const empty = update?.proxies === 0 ? 'No proxy that may call this service can be tapped at the moment.' : 'No such call so far.';
-  return html`<div class="title"><h1 id="tapped">Tap: ${service}</h1>
+  return html`<div class="title"><${heading} id="tapped">Tap: ${service}<//>
       <span class="quiet" role="status">${isStopped ? 'stopped' : !error && (update ? 'live' : 'starting…')}</span>
       <button onClick=${() => stop(!isStopped)}>${isStopped ? 'Continue' : 'Stop'}</button></div>
     <p class="tools filters"><${Choice} name="View" options=${VIEWS} value=${filter.by} choose=${(by) => change({ by })} />

@@ -73,12 +73,12 @@ function changesOf(revisions, steps) {
   return revisions.map((entry) => ({
     ...entry,
     at: Math.min(steps.length - 1, (Date.parse(entry.time) - first) / (second - first)),
-    text: `${moment(entry.time)} ${describe(entry.changes)}`,
+    text: `${moment(entry.time)} ${entry.text ?? describe(entry.changes)}`,
   })).filter(({ at }) => at >= 0);
 }
 
 const ChangeList = ({ changes }) => changes.length > 0 && html`<p class="sums quiet">Dashed lines mark changes:
-  ${' '}${changes.slice(0, NAMED).map(({ revision, text }, at) => html`${at > 0 && '; '}<a href=${to('history', revision)}>${text}</a>`)}
+  ${' '}${changes.slice(0, NAMED).map(({ revision, text }, at) => html`${at > 0 && '; '}${revision ? html`<a href=${to('history', revision)}>${text}</a>` : text}`)}
   ${changes.length > NAMED && html`; <a href=${to('history')}>${changes.length - NAMED} more</a>`}</p>`;
 
 function Charts({ steps, range, revisions, isTcp }) {
@@ -102,8 +102,11 @@ function Charts({ steps, range, revisions, isTcp }) {
   <${ChangeList} changes=${changes} />`;
 }
 
-/** Shows the charts for the calls that the API parameters in `filter` select. `about` describes these calls in the heading. */
-export function Timeline({ filter, about, isPaused, isTcp }) {
+/**
+ * Shows the charts for the calls that the API parameters in `filter` select. `about` describes these calls in the heading. The charts mark the changes that can
+ * affect the service with the KRI `touching`, and the `events`, each of which has a `time` and a `text`.
+ */
+export function Timeline({ filter, about, isPaused, isTcp, touching = filter.to, events = [] }) {
   const [range, setRange] = useState(sessionStorage.getItem(RANGE) in RANGES ? sessionStorage.getItem(RANGE) : '15 minutes');
   const choose = (chosen) => {
     sessionStorage.setItem(RANGE, chosen);
@@ -112,7 +115,7 @@ export function Timeline({ filter, about, isPaused, isTcp }) {
   const { window, step, pause = PAUSE } = RANGES[range];
   const wanted = `/traffic/history?${new URLSearchParams({ ...filter, window, step })}`;
   const { answer, path, error, at } = useLive(isPaused ? null : wanted, { pause });
-  const revisions = new URLSearchParams({ size: REVISIONS, ...(filter.to && { touching: filter.to }) });
+  const revisions = new URLSearchParams({ size: REVISIONS, ...(touching && { touching }) });
   const { answer: history } = useLive(isPaused ? null : `/_history?${revisions}`, { pause: SHORT_PAUSE });
   const isRelevant = (entry) => !isGenerated(entry) && entry.changes.some(({ mesh }) => mesh && (!filter.mesh || mesh === filter.mesh));
   // An answer for another range or filter must not appear below this heading.
@@ -123,7 +126,8 @@ export function Timeline({ filter, about, isPaused, isTcp }) {
       <${Choice} name="Time range" value=${range} choose=${choose} options=${Object.keys(RANGES).map((name) => [name, name])} /></div>
     ${error && html`<p class="problem">Could not read the history of calls${shown && ` after ${moment(at)}`}: ${error.message}</p>`}
     <${Missing} missing=${shown?.missing} />
-    ${shown && html`<${Charts} key=${path} steps=${shown.steps} range=${range} isTcp=${isTcp} revisions=${history?.items.filter(isRelevant) ?? []} />`}
+    ${shown && html`<${Charts} key=${path} steps=${shown.steps} range=${range} isTcp=${isTcp}
+      revisions=${[...events, ...history?.items.filter(isRelevant) ?? []]} />`}
     ${!shown && !error && html`<p class="quiet awaited">${isPaused ? 'The page is paused.' : 'Loading…'}</p>`}
   </section>`;
 }

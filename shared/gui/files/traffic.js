@@ -1,4 +1,4 @@
-// The Traffic page: current alarms and their causes, then all services and their callers.
+// The Traffic page: current alarms, then all services and their callers.
 import { html, useState } from './preact.js';
 import { Alarms, useAlarms } from './alarms.js';
 import { Edges } from './edges.js';
@@ -8,6 +8,7 @@ import { Matrix } from './matrix.js';
 import { plural, rate, share } from './numbers.js';
 import { OutsideHosts } from './outside.js';
 import { Problem, useAnswer } from './parts.js';
+import { kriOf } from './services.js';
 import { Zones } from './squares.js';
 import { Timeline } from './timeline.js';
 import { clock } from './times.js';
@@ -52,6 +53,7 @@ export function Traffic({ searched = '' }) {
   const wanted = text.trim().toLowerCase();
   const service = wanted === searched || picture?.services.some(({ name }) => name === wanted) ? wanted : '';
   const about = [service ? `to and from ${service}` : 'of all services', mesh && `in mesh ${mesh}`].filter(Boolean).join(' ');
+  const named = picture?.services.find(({ name }) => name === service);
   return html`
     <div class="title"><h1>Traffic</h1>
       <span class="quiet">${(isPaused || error) && at ? `as it was at ${clock(at)}` : 'the last minute, live'}</span>
@@ -59,12 +61,13 @@ export function Traffic({ searched = '' }) {
       <button aria-pressed=${isPaused} onClick=${() => pause(!isPaused)}>Pause</button></div>
     <${Problem} error=${error ?? failure} />
     <${Headline} report=${report}>${picture && html`<${Totals} picture=${picture} />`}<//>
-    <${Alarms} alarms=${alarms} />
+    <${Alarms} alarms=${alarms} isShort />
     <${Findings} report=${report} alarms=${alarms} />
     ${!picture && !error && html`<p class="quiet">Loading…</p>`}
     ${picture && !picture.edgeCount && html`<${Nothing} />`}
     ${picture?.edgeCount > 0 && html`<${Zones} services=${picture.services} alarms=${alarms} />`}
-    ${picture && html`<${Timeline} filter=${{ ...(mesh && { mesh }), ...(service && { service }) }} about=${about} isPaused=${isPaused} />`}
+    ${picture && html`<${Timeline} filter=${{ ...(mesh && { mesh }), ...(service && { service }) }} about=${about}
+      touching=${named && kriOf(named.mesh, named)} isPaused=${isPaused} />`}
     ${picture?.edgeCount > 0 && html`
       <div class="beside">
         <${Edges} picture=${picture} path=${path} query=${query} choose=${choose} search=${{ text, write, wanted, service }} />

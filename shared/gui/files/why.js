@@ -20,6 +20,11 @@ const Way = ({ outcome, headline, steps }) => html`
   <p class=${outcome === 'works' ? 'done' : 'problem'} role="status"><${Words} text=${headline} /></p>
   <ol class="steps">${ORDER.flatMap((verdict) => steps.filter((step) => step.verdict === verdict)).map((step) => html`<${Step} ...${step} />`)}</ol>`;
 
+/** Explains one call in short form: it leaves out the steps that pass, or that only repeat the headline. */
+export const Explanation = ({ mesh, caller, service }) => html`<${Shown} path=${`/meshes/${[mesh, '_why', caller, service].map(encodeURIComponent).join('/')}`}>${
+  (answer) => html`<${Way} ...${answer}
+    steps=${answer.steps.filter(({ verdict, message, example }) => verdict !== 'ok' && (example || !answer.headline.includes(message)))} />`}<//>`;
+
 /** Converts a KRI from a link to `name:port` for the input field. Any other text is returned unchanged. */
 function readable(service) {
   const kri = parseKri(service);

@@ -31,6 +31,7 @@ pub const FILES: &[(&str, &[u8])] = files![
     "health.js",
     "history.js",
     "icon.svg",
+    "incident.js",
     "index.html",
     "keyboard.js",
     "layout.js",

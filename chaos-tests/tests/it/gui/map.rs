@@ -69,6 +69,9 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     let libraries = "return performance.getEntriesByType('resource').filter(({ name }) => name.endsWith('/dagre.js')).length";
     anyhow::ensure!(tab.run(libraries).await? == 0, "the overview has loaded the layout library");
 
+    has(&tab, ".tabs a", &["Alarms", "History", "Overview", "Policies", "Services", "Traffic"]).await?;
+    tab.click("//nav/a[.='Traffic']").await?;
+    has(&tab, ".pages a", &["Map", "Tap", "Traffic", "Why"]).await?;
     tab.click("//nav/a[.='Map']").await?;
     has(&tab, ".area text", &["east", "west"]).await?;
     has(
@@ -112,24 +115,25 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     tab.returns("return location.hash", &json!("#/map/kri_msvc_default_west__pay_"))
         .await?;
 
-    tab.shows("Calls to pay in west fail").await?;
-    tab.click("//section[contains(h3, 'Calls to pay in west fail')]//a[.='Why?']")
-        .await?;
-    tab.shows("The call does not work: ").await?;
-    tab.shows("got gRPC status INTERNAL").await?;
+    let is_linked = "return [...document.querySelectorAll('.lines a')].some((one) => one.textContent.startsWith('Calls to pay in west fail'))";
+    tab.returns(is_linked, &json!(true)).await?;
+    tab.click("//li/a[contains(., 'Calls to pay in west fail')]").await?;
+    for text in ["Acknowledge", "In the last 15 minutes:", "Timeline", "The call does not work: ", "got gRPC status INTERNAL"] {
+        tab.shows(text).await?;
+    }
+    tab.click("//button[.='Show the failing requests']").await?;
+    tab.shows("gRPC 13").await?;
+    tab.check_layout(&pictures, "incident").await?;
+    tab.click("//a[.='All steps']").await?;
     let fields = "return [...document.querySelectorAll('main input')].map(({ value }) => value)";
     tab.returns(fields, &json!(["checkout", "pay"])).await?;
-    tab.check_layout(&pictures, "why-outage").await?;
     acknowledge(&tab, &pictures).await?;
     tap(&tab, &pictures).await
 }
 
-/// Follows an alarm's link to the failing requests, among which one has markup in its path.
+/// Taps the failing requests of a service, among which one has markup in its path.
 async fn tap(tab: &Tab, pictures: &Path) -> anyhow::Result<()> {
-    tab.click("//nav/a[.='Map']").await?;
-    tab.shows("Calls to checkout in east fail").await?;
-    tab.click("//section[contains(h3, 'Calls to checkout in east fail')]//a[.='Tap']")
-        .await?;
+    tab.run("location.hash = '#/meshes/default/_tap/checkout/failed'").await?;
     tab.shows("checkout-1 in east").await?;
     let mut web = tokio::net::TcpStream::connect("127.0.1.64:20003").await?;
     web.write_all(b"GET /<i>x HTTP/1.1\r\nhost: checkout\r\n\r\n").await?;
@@ -155,7 +159,7 @@ async fn fits_a_phone_and_zooms(tab: &Tab) -> anyhow::Result<()> {
     tab.resize(1440, 1400).await
 }
 
-/// Acknowledges the outage on the page Alarms, with a comment that must stay text.
+/// Acknowledges the outage on the page Alarms with a comment that must stay text, and undoes that on the page that notifications link to.
 async fn acknowledge(tab: &Tab, pictures: &Path) -> anyhow::Result<()> {
     let card = "//section[contains(h3, 'Calls to pay in west fail')]";
     tab.click("//nav/a[.='Alarms']").await?;
@@ -164,6 +168,8 @@ async fn acknowledge(tab: &Tab, pictures: &Path) -> anyhow::Result<()> {
     tab.click(&format!("{card}//button[.='Acknowledge']")).await?;
     tab.shows(&format!("by mesh-system:admin: {}", super::MARKUP)).await?;
     tab.check_layout(pictures, "alarms").await?;
+    tab.click(&format!("{card}/h3/a")).await?;
+    tab.shows("mesh-system:admin acknowledged it").await?;
     tab.click(&format!("{card}//button[.='Unacknowledge']")).await?;
     has(tab, ".acknowledgement b", &[]).await
 }
