@@ -51,15 +51,6 @@ pub(crate) fn duration(text: &str) -> std::result::Result<Duration, String> {
 }
 
 impl Wait {
-    /// Returns these flags with `--wait=all`, unless the user chose another wait. Use it for a change that takes access away.
-    #[allow(dead_code, reason = "not every build has a command that takes access away")]
-    pub(crate) fn or_all(&self) -> Self {
-        Self {
-            wait: self.wait.or(Some(Until::All)),
-            timeout: self.timeout,
-        }
-    }
-
     /// With `--wait`, waits for the revision that `change` has made.
     pub(crate) fn after(&self, client: &mut Client, change: &Answer) -> Result<()> {
         self.for_revision(client, &format!("revision={}&history={}&", change.revision, part(&change.history)))
@@ -168,7 +159,8 @@ fn for_proxies(client: &mut Client, revision: &str, deadline: Deadline, until: U
     }
     let advice = match answer.assessment() {
         Assessment::Unknown { .. } if until == Until::All => {
-            let message = "the change is stored, but some proxies may still run without it: connect or stop them, and disable a zone that is gone";
+            let message =
+                "the change is stored, but some proxies may still run without it: connect or stop them, and disable a zone that is gone";
             return Err(Error::new(Exit::Late, message));
         }
         Assessment::Good { .. } | Assessment::Unknown { .. } => return Ok(true),

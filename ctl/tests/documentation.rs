@@ -83,5 +83,8 @@ fn the_manual_has_the_codes_of_findings() {
     if std::env::var_os("UPDATE_DOCS").is_some() {
         return std::fs::write(&path, wanted).unwrap();
     }
-    assert!(page == wanted, "the codes have changed: UPDATE_DOCS=1 cargo test -p ursactl --test documentation");
+    assert!(
+        page == wanted,
+        "the codes have changed: UPDATE_DOCS=1 cargo test -p ursactl --test documentation"
+    );
 }

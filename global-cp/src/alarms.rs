@@ -38,7 +38,14 @@ use ursa_runtime::{CancellationToken, heartbeat, tasks::OnExit};
 use ursa_state::{Catalog, Changeset, RequestId, Revision, View};
 
 pub use self::settings::Notifications;
-use self::{delivery::Delivery, ledger::Ledger, problems::{NodeReport, Observation}, receiver::Receiver, settings::Selectors, tracker::Tracker};
+use self::{
+    delivery::Delivery,
+    ledger::Ledger,
+    problems::{NodeReport, Observation},
+    receiver::Receiver,
+    settings::Selectors,
+    tracker::Tracker,
+};
 
 /// Maximum number of attempts to change the ledger while others change it too.
 const MAX_ATTEMPTS: usize = 32;
@@ -102,8 +109,12 @@ fn failing_receivers(ledger: Result<Ledger, Error>) -> Vec<Finding> {
     });
     let all: BTreeSet<String> = ledger.nodes.values().flat_map(|node| node.receivers.clone()).collect();
     let lacking = ledger.nodes.iter().filter(|(_, node)| node.receivers != all).map(|(id, node)| {
-        let message = format!("While node {id} leads, nothing is sent to {}", listed(all.difference(&node.receivers)));
-        Finding::new(Verdict::Warning, message, "Give all nodes the same `notifications.receivers`").about(Subject::named("Node", &id.to_string()))
+        let message = format!(
+            "While node {id} leads, nothing is sent to {}",
+            listed(all.difference(&node.receivers))
+        );
+        Finding::new(Verdict::Warning, message, "Give all nodes the same `notifications.receivers`")
+            .about(Subject::named("Node", &id.to_string()))
     });
     failing.chain(lacking).collect()
 }
@@ -150,7 +161,10 @@ impl Alarms {
     }
 
     fn selectors(&self) -> Selectors {
-        self.receivers.iter().map(|receiver| (receiver.name.clone(), receiver.selector.clone())).collect()
+        self.receivers
+            .iter()
+            .map(|receiver| (receiver.name.clone(), receiver.selector.clone()))
+            .collect()
     }
 
     /// Opens and resolves alarms, at each interval and at once after a rollback. Returns when the store shuts down.

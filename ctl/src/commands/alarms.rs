@@ -116,7 +116,14 @@ impl Alarms {
             Some(Action::Accept(accept)) => return accept.run(),
             None => return self.list(),
             Some(Action::Test { access }) => return test(access),
-            Some(Action::Silence { name, time, zone, mesh, comment, access }) => {
+            Some(Action::Silence {
+                name,
+                time,
+                zone,
+                mesh,
+                comment,
+                access,
+            }) => {
                 let request = json!({"name": name, "zone": zone, "mesh": mesh, "seconds": time.as_secs(), "comment": comment});
                 return print(&describe(&typed(&post(access, "_silences", Some(&request))?)?));
             }
@@ -218,8 +225,14 @@ fn labelled(label: &str, text: &str) -> String {
 }
 
 fn describe(silence: &Silence) -> String {
-    let Silence { id, until, by, comment, .. } = silence;
-    let text = format!("silence of {silence} until {until}{}{}", labelled(", by ", by), labelled(": ", comment));
+    let Silence {
+        id, until, by, comment, ..
+    } = silence;
+    let text = format!(
+        "silence of {silence} until {until}{}{}",
+        labelled(", by ", by),
+        labelled(": ", comment)
+    );
     format!("{}  {}\n", line(id), line(&text))
 }
 
@@ -231,7 +244,9 @@ fn render(alarm: &Alarm, width: Option<usize>, paint: Paint) -> String {
         (State::Firing, Severity::Warning) => (Colour::Yellow, "warning"),
         (State::Recovering, _) => (Colour::Yellow, "recovering"),
         (State::Unknown, _) => (Colour::Faint, "unknown"),
-        (State::Resolved, _) if alarm.assessment.as_ref().is_some_and(|ending| !ending.is_good()) => (Colour::Faint, "closed without evidence"),
+        (State::Resolved, _) if alarm.assessment.as_ref().is_some_and(|ending| !ending.is_good()) => {
+            (Colour::Faint, "closed without evidence")
+        }
         (State::Resolved, _) => (Colour::Green, "resolved"),
     };
     let ago = |label: &str, time: Option<&String>| time.map(|time| format!("{label} {} ago", age(time))).unwrap_or_default();

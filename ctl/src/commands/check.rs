@@ -59,7 +59,9 @@ const CHECKS: [Row; 23] = [
     ("certificate", credentials::of_node),
     ("authorities", |facts| facts.with_codes("authorities", credentials::authorities)),
     ("zones", |facts| facts.of_control_plane("zones", planes::zones)),
-    ("zone-round-trips", |facts| facts.with_codes("zone-round-trips", planes::zone_round_trips)),
+    ("zone-round-trips", |facts| {
+        facts.with_codes("zone-round-trips", planes::zone_round_trips)
+    }),
     ("changes", |facts| facts.with_codes("changes", planes::changes)),
     ("deletions", planes::deletions),
     ("identities", mesh::identities),
@@ -67,9 +69,17 @@ const CHECKS: [Row; 23] = [
     ("lost-proxies", |facts| facts.of_control_plane("lost-proxies", |_| Vec::new())),
     ("configuration", |facts| facts.with_codes("configuration", mesh::configuration)),
     ("versions", |facts| facts.with_codes("versions", mesh::versions)),
-    ("webhooks", |facts| facts.with_codes("webhooks", |facts| of_events::webhooks(facts.events(WEBHOOKS_MISSING), facts.events(WEBHOOKS_RESTORED)))),
-    ("retries", |facts| facts.with_codes("retries", |facts| retries::old_defaults(facts.items("/meshretries")))),
-    ("limits", |facts| facts.with_codes("limits", |facts| limits::old_defaults(facts.items(BREAKERS), facts.items(TIMEOUTS)))),
+    ("webhooks", |facts| {
+        facts.with_codes("webhooks", |facts| {
+            of_events::webhooks(facts.events(WEBHOOKS_MISSING), facts.events(WEBHOOKS_RESTORED))
+        })
+    }),
+    ("retries", |facts| {
+        facts.with_codes("retries", |facts| retries::old_defaults(facts.items("/meshretries")))
+    }),
+    ("limits", |facts| {
+        facts.with_codes("limits", |facts| limits::old_defaults(facts.items(BREAKERS), facts.items(TIMEOUTS)))
+    }),
     ("rollouts", |facts| facts.of_control_plane("rollouts", |_| Vec::new())),
     ("calls", |facts| facts.of_control_plane("calls", mesh::unchecked_calls)),
 ];
@@ -80,7 +90,13 @@ const TIMEOUTS: &str = "/meshtimeouts?name=mesh-timeout-";
 const WEBHOOKS_MISSING: &str = "/events?type=Warning&reason=WebhooksMissing&since=2m";
 const WEBHOOKS_RESTORED: &str = "/events?type=Warning&reason=WebhooksRestored&since=1h";
 /// The API paths to fetch, once each. Lists are read completely.
-const PATHS: [&str; 5] = ["/", HEALTH, "/cluster", "/meshidentities", "/events?type=Warning&reason=CertificateNotIssued&since=1h"];
+const PATHS: [&str; 5] = [
+    "/",
+    HEALTH,
+    "/cluster",
+    "/meshidentities",
+    "/events?type=Warning&reason=CertificateNotIssued&since=1h",
+];
 /// The further paths to fetch from Kuma and from releases before 0.6.
 const OLDER_PATHS: [&str; 13] = [
     "/zones/_overview",

@@ -239,7 +239,7 @@ impl Judge<'_> {
                             self.lists.insert(kind, list(self.client, &format!("/{}", kind.descriptor().path))?);
                         }
                         let all = self.lists.get(&kind).into_iter().flatten();
- let all = all.filter(|resource| !(note.conditions.contains(&Condition::Own) && is_initial(resource)));
+                        let all = all.filter(|resource| !(note.conditions.contains(&Condition::Own) && is_initial(resource)));
                         for resource in all.filter(|resource| capability.is_used(&Labels::new(), resource.get("spec").unwrap_or(resource)))
                         {
                             found = true;
@@ -272,7 +272,10 @@ fn hanging(mark: &str, text: &str) -> String {
 
 /// Formats a note as an item of a list, with its further lines indented.
 fn item(text: &str) -> String {
-    text.lines().enumerate().map(|(index, part)| hanging(if index == 0 { "  - " } else { "      " }, part)).collect()
+    text.lines()
+        .enumerate()
+        .map(|(index, part)| hanging(if index == 0 { "  - " } else { "      " }, part))
+        .collect()
 }
 
 impl Check {

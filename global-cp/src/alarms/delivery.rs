@@ -100,11 +100,21 @@ impl Delivery {
         if self.orphans.take_if(|due| due.has_passed()).is_none() {
             return;
         }
-        let origin = self.alarms.plane.store.view().origin().map(|origin| (origin.history.to_string(), origin.at));
+        let origin = self
+            .alarms
+            .plane
+            .store
+            .view()
+            .origin()
+            .map(|origin| (origin.history.to_string(), origin.at));
         if let Some((history, _)) = origin.filter(|(_, at)| Timestamp::now().0 < at.0 + ALERT_LASTS)
             && let Err(failure) = self.receiver.end_orphans(&history, &ledger.records).await
         {
-            debug!(receiver = self.receiver.name, reason = failure.reason, "the alerts from before the restore cannot be ended yet");
+            debug!(
+                receiver = self.receiver.name,
+                reason = failure.reason,
+                "the alerts from before the restore cannot be ended yet"
+            );
             self.orphans = Some(Deadline::after(REPEAT));
         }
     }
@@ -113,11 +123,19 @@ impl Delivery {
     fn due(&self, mut ledger: Ledger) -> Vec<Record> {
         ledger.records.extend(self.alarms.unstored.borrow().records.iter().cloned());
         self.mark_sent(&mut ledger);
-        ledger.records.retain(|record| record.is_for(&self.receiver.name, &self.receiver.selector));
+        ledger
+            .records
+            .retain(|record| record.is_for(&self.receiver.name, &self.receiver.selector));
         let (all, now) = (ledger.records.into_iter(), Timestamp::now());
         let is_unsent = |record: &Record| !record.is_sent_to(&self.receiver.name);
         let is_repeated = |record: &Record| record.ended.is_none_or(|ended| now.0 < ended.0 + REPEAT_RESOLVED);
-        let urgency = |record: &Record| (self.refusals.get(&record.id).copied(), Reverse(record.description.severity), record.opened);
+        let urgency = |record: &Record| {
+            (
+                self.refusals.get(&record.id).copied(),
+                Reverse(record.description.severity),
+                record.opened,
+            )
+        };
         match self.receiver.format {
             Format::Slack => Vec::from_iter(all.filter(is_unsent).min_by_key(urgency)),
             Format::Alertmanager if !self.repeat.has_passed() && !all.as_slice().iter().any(is_unsent) => Vec::new(),

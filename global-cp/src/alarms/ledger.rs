@@ -198,14 +198,20 @@ impl Record {
         let mut problems = self.own_problems(seen, now);
         problems.retain(|problem| problem.trigger != Trigger::Never && problem.silence.is_none());
         if !problems.is_empty() && !self.lacks_source(seen) {
-            self.findings.retain(|known| problems.iter().any(|problem| problem.findings.contains_key(known)));
+            self.findings
+                .retain(|known| problems.iter().any(|problem| problem.findings.contains_key(known)));
         }
         for problem in problems {
             let affected = problem.affected.iter().map(|(mesh, service)| About::service(mesh, service));
             let places = Vec::from_iter(affected.chain(problem.causes.iter().cloned()));
-            let selecting = selectors.iter().filter(|(_, selector)| places.iter().any(|place| selector.selects(place)));
+            let selecting = selectors
+                .iter()
+                .filter(|(_, selector)| places.iter().any(|place| selector.selects(place)));
             self.selected_by.extend(selecting.map(|(name, _)| name.clone()));
-            let mut added = problem.findings.iter().filter(|(key, _)| !self.findings.contains(key) && has_settled(**key));
+            let mut added = problem
+                .findings
+                .iter()
+                .filter(|(key, _)| !self.findings.contains(key) && has_settled(**key));
             // An alarm that 0.5 opened has no code, and has not recorded its findings.
             if let Some((_, first)) = added.next().filter(|_| !self.description.code.is_empty()) {
                 let mut description = first.clone();
@@ -392,7 +398,10 @@ impl Ledger {
         let mut ids = (0..=self.records.len()).map(|attempt| hash(attempt).short());
         // The diagnosis can date an incident back into the one before it.
         let place = |one: &Description| (one.mesh.clone(), one.called.clone());
-        let earlier = self.records.iter().filter(|other| problem.harm.is_some() && place(&other.description) == place(&problem.description));
+        let earlier = self
+            .records
+            .iter()
+            .filter(|other| problem.harm.is_some() && place(&other.description) == place(&problem.description));
         let last_end = earlier.filter_map(|other| other.ended).max().unwrap_or_default();
         let mut record = Record {
             id: ids.find(|id| self.records.iter().all(|other| other.id != *id)).unwrap_or_default(),
@@ -411,7 +420,8 @@ impl Ledger {
     pub(super) fn completed(&self, seen: &Observation, now: Timestamp) -> Observation {
         let mut seen = seen.clone();
         silences::mark(&mut seen.problems, &self.silences, now);
-        let is_left_out = |problem: &&Problem| problem.silence.is_none() && !self.has_room_for(&problem.description) && self.lacks(problem, now);
+        let is_left_out =
+            |problem: &&Problem| problem.silence.is_none() && !self.has_room_for(&problem.description) && self.lacks(problem, now);
         let full: BTreeSet<Severity> = seen
             .problems
             .iter()
@@ -447,7 +457,9 @@ impl Ledger {
         self.failures.retain(|name, _| receivers.contains_key(name));
         self.silences.retain(|silence| silences::is_active(silence, now));
         let expiry = |record: &Record| {
-            let is_sent = receivers.iter().all(|(name, selector)| record.is_sent_to(name) || !record.is_for(name, selector));
+            let is_sent = receivers
+                .iter()
+                .all(|(name, selector)| record.is_sent_to(name) || !record.is_for(name, selector));
             Some((record.ended?.0 + if is_sent { KEPT } else { KEPT_UNSENT }, record.id.clone()))
         };
         let expiries: BTreeSet<(u64, String)> = self.records.iter().filter_map(expiry).filter(|(at, _)| *at > now.0).collect();

@@ -25,9 +25,18 @@ fn without_empty(fields: &[(&str, &str)]) -> Map<String, Value> {
 /// Alertmanager notifies again only for new labels, so each escalation is a further alert. The earlier ones stay until the alarm ends,
 /// because their end would be reported as a recovery.
 pub(super) fn alerts(record: &Record, gui: &str, history: &str, now: Timestamp) -> Vec<Value> {
-    let earlier = record.escalations.iter().map(|next| (next.number.saturating_sub(1), next.earlier_code.as_str()));
-    let newest = (record.escalations.last().map_or(0, |last| last.number), record.description.code.as_str());
-    earlier.chain([newest]).map(|stage| alert(record, stage, gui, history, now)).collect()
+    let earlier = record
+        .escalations
+        .iter()
+        .map(|next| (next.number.saturating_sub(1), next.earlier_code.as_str()));
+    let newest = (
+        record.escalations.last().map_or(0, |last| last.number),
+        record.description.code.as_str(),
+    );
+    earlier
+        .chain([newest])
+        .map(|stage| alert(record, stage, gui, history, now))
+        .collect()
 }
 
 /// Ends those of Alertmanager's `active` alerts that the store with this `history` id has sent, and that are not among `known`.
@@ -92,7 +101,11 @@ pub(super) fn slack(record: &Record, sent: Option<u32>, gui: &str) -> Option<Val
 
 /// Says why an alarm has ended.
 fn ending(record: &Record, ended: Timestamp) -> String {
-    let minutes = ended.0.saturating_sub(record.since.unwrap_or(record.opened).0).div_ceil(60_000).max(1);
+    let minutes = ended
+        .0
+        .saturating_sub(record.since.unwrap_or(record.opened).0)
+        .div_ceil(60_000)
+        .max(1);
     match &record.ending {
         None => format!("This is over. It lasted about {minutes} min."),
         Some(accepted @ Assessment::Good { proof: Proof::Accepted }) => format!("Nothing has improved, but {accepted}."),

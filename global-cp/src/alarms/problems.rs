@@ -1,6 +1,9 @@
 //! Turns the diagnosis into the problems that a person on call must know. Does no I/O.
 
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -221,8 +224,9 @@ impl Observation {
     pub(super) fn of(evidence: &Evidence, own: &PlaneState, zones: &Survey<ZoneChecks>, nodes: BTreeMap<u64, NodeReport>) -> Self {
         let (report, incidents) = (check::of(evidence), incident::of(evidence).alarms);
         let mut seen = Self {
- recovery: Recovery::of(evidence).into(),
- ..Self::default() };
+            recovery: Recovery::of(evidence).into(),
+            ..Self::default()
+        };
         if !incidents.is_empty() {
             seen.problems = of_calls(&incidents, &service_calls::of(evidence, &incidents).items);
         }
@@ -292,8 +296,14 @@ impl Observation {
         }
         for (workload, instances) in &workloads.proxies {
             let found = proxies::connections([instances.as_slice()]);
-            let Some(mut problem) = found.into_iter().find_map(|finding| of_workload(workload, finding)) else { continue };
-            let state = if proxies::has_instance(instances) { State::Behind } else { State::Offline };
+            let Some(mut problem) = found.into_iter().find_map(|finding| of_workload(workload, finding)) else {
+                continue;
+            };
+            let state = if proxies::has_instance(instances) {
+                State::Behind
+            } else {
+                State::Offline
+            };
             if let Some(first) = instances.iter().find(|proxy| proxy.health.state == state) {
                 problem.description.reason = format!("{}: {}", first.name, first.health.reason);
             }
@@ -358,7 +368,15 @@ pub(super) fn of_checks(of_mesh: &[Check], zones: &[ZoneChecks]) -> Vec<Problem>
 fn of_check(check: &Check, earlier: &[&str], source: Option<Source>) -> Option<Problem> {
     let (code, about) = (check.code().to_owned(), &check.finding.subject);
     let root = Subject::of(&["finding", &code, &about.mesh, &about.zone, &about.namespace]);
-    let mut problem = Problem::of_finding("Check", root, &Finding { code, ..check.finding.clone() }, &[])?;
+    let mut problem = Problem::of_finding(
+        "Check",
+        root,
+        &Finding {
+            code,
+            ..check.finding.clone()
+        },
+        &[],
+    )?;
     problem.subjects.insert(Subject::of(&[&earlier.join("\0"), &check.check]));
     problem.sources.extend(source);
     problem.remember(&[&about.kind, &about.name]);
@@ -405,8 +423,14 @@ fn of_lost_proxies(evidence: &Evidence, workloads: &Workloads) -> impl Iterator<
             namespace: String::new(),
             workload: lost.workload.clone(),
         };
-        let (key, advice) = ((lost.mesh.clone(), workload, lost.ingress), "`ursactl events --reason ProxyLost` says where it ran");
-        let is_replaced = workloads.proxies.get(&key).is_some_and(|instances| proxies::has_instance(instances));
+        let (key, advice) = (
+            (lost.mesh.clone(), workload, lost.ingress),
+            "`ursactl events --reason ProxyLost` says where it ran",
+        );
+        let is_replaced = workloads
+            .proxies
+            .get(&key)
+            .is_some_and(|instances| proxies::has_instance(instances));
         let finding = Finding::new(Verdict::Failed, "a proxy died, and has not come back", advice).code(Code::ProxiesOffline);
         Some(Problem {
             trigger: Trigger::Never,
@@ -438,8 +462,14 @@ fn of_rollbacks(view: &View, now: Timestamp) -> Vec<Problem> {
     let rollouts = rolled_back(view).map(|(stored, status)| {
         let (mesh, name) = (stored.mesh(), stored.name());
         let (summary, more) = match stored.spec::<Rollout>().is_ok_and(|spec| spec.is_upgrade()) {
-            true => (format!("The upgrade of proxies {name} was stopped"), "says which proxies keep the new version"),
-            false => (format!("Rollout {name} was rolled back"), "shows it. Correct the change, and roll it out again"),
+            true => (
+                format!("The upgrade of proxies {name} was stopped"),
+                "says which proxies keep the new version",
+            ),
+            false => (
+                format!("Rollout {name} was rolled back"),
+                "shows it. Correct the change, and roll it out again",
+            ),
         };
         let advice = format!("`ursactl rollout status {name} --mesh {mesh}` {more}");
         problem(stored, &status.wave_started, summary, status.message, advice).at(mesh, "", &["meshes", mesh, "rollouts", name])

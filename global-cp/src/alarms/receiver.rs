@@ -6,8 +6,8 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{HeaderMap, Method, Request, Response, Uri, body::Incoming, header};
-use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use serde_json::Value;
+use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use ursa_model::Timestamp;
 use ursa_runtime::{error::Chain, lease::within, outbound, tls};
 
@@ -45,7 +45,9 @@ impl From<String> for Failure {
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
     let until_date = || u64::try_from((OffsetDateTime::parse(text, &Rfc2822).ok()? - OffsetDateTime::now_utc()).whole_seconds() + 1).ok();
-    Some(Duration::from_secs(text.parse::<u64>().ok().or_else(until_date)?.min(MAX_RETRY_AFTER)))
+    Some(Duration::from_secs(
+        text.parse::<u64>().ok().or_else(until_date)?.min(MAX_RETRY_AFTER),
+    ))
 }
 
 /// An Alertmanager or a webhook.
@@ -80,7 +82,11 @@ impl Receiver {
     /// Sends the present state of these alarms. `history` is the history id of the store.
     pub(super) async fn send(&self, records: &[Record], history: &str) -> Result<(), Failure> {
         if self.format == Format::Alertmanager {
-            let alerts = Value::from_iter(records.iter().flat_map(|record| messages::alerts(record, &self.gui, history, Timestamp::now())));
+            let alerts = Value::from_iter(
+                records
+                    .iter()
+                    .flat_map(|record| messages::alerts(record, &self.gui, history, Timestamp::now())),
+            );
             return self.post(&alerts).await;
         }
         for record in records {
@@ -96,7 +102,9 @@ impl Receiver {
         let unreadable = || Failure::from("its alerts cannot be read".to_owned());
         let joint = if self.url.query().is_some() { '&' } else { '?' };
         let url = format!("{}{joint}filter=alertname%3D~%22UrsaAlarm.*%22", self.url);
-        let response = self.request(Method::GET, url.parse().map_err(|_| unreadable())?, Bytes::new()).await?;
+        let response = self
+            .request(Method::GET, url.parse().map_err(|_| unreadable())?, Bytes::new())
+            .await?;
         let body = within(TIMEOUT, Limited::new(response.into_body(), MAX_LIST_BYTES).collect()).await;
         let body = body.ok().and_then(Result::ok).ok_or_else(unreadable)?.to_bytes();
         let active: Vec<Value> = serde_json::from_slice(&body).map_err(|_| unreadable())?;
@@ -104,7 +112,9 @@ impl Receiver {
     }
 
     async fn post(&self, body: &Value) -> Result<(), Failure> {
-        self.request(Method::POST, self.url.clone(), body.to_string().into()).await.map(drop)
+        self.request(Method::POST, self.url.clone(), body.to_string().into())
+            .await
+            .map(drop)
     }
 
     async fn request(&self, method: Method, url: Uri, body: Bytes) -> Result<Response<Incoming>, Failure> {
@@ -129,8 +139,15 @@ mod tests {
 
     #[test]
     fn retry_after_has_seconds_or_a_date_and_is_bounded() {
-        let read = |text: &str| retry_after(&HeaderMap::from_iter([(header::RETRY_AFTER, text.parse().unwrap())])).map(|time| time.as_secs());
-        let given = ["30", "86400", "Fri, 31 Dec 2100 23:59:59 GMT", "Fri, 31 Dec 1999 23:59:59 GMT", "-1"];
+        let read =
+            |text: &str| retry_after(&HeaderMap::from_iter([(header::RETRY_AFTER, text.parse().unwrap())])).map(|time| time.as_secs());
+        let given = [
+            "30",
+            "86400",
+            "Fri, 31 Dec 2100 23:59:59 GMT",
+            "Fri, 31 Dec 1999 23:59:59 GMT",
+            "-1",
+        ];
         assert_eq!(given.map(read), [Some(30), Some(600), Some(600), None, None]);
     }
 }

@@ -94,14 +94,27 @@ async fn list(alarms: Arc<Alarms>, call: Call) -> Answer<AlarmList> {
 
 fn checked_comment(title: &'static str, comment: &str) -> Result<String, Error> {
     match comment.chars().count() > MAX_COMMENT {
-        true => Err(Error::invalid_field(title, "comment", format!("must have at most {MAX_COMMENT} characters"))),
+        true => Err(Error::invalid_field(
+            title,
+            "comment",
+            format!("must have at most {MAX_COMMENT} characters"),
+        )),
         false => Ok(one_line(comment.trim(), MAX_COMMENT)),
     }
 }
 
 /// Requires the access of a person on call for all services that the silence covers.
-fn require_services(call: &Call, Silence { mesh, namespace, service, .. }: &Silence) -> Result<(), Error> {
-    let name = if namespace.is_empty() { service.clone() } else { format!("{service}.{namespace}") };
+fn require_services(
+    call: &Call,
+    Silence {
+        mesh, namespace, service, ..
+    }: &Silence,
+) -> Result<(), Error> {
+    let name = if namespace.is_empty() {
+        service.clone()
+    } else {
+        format!("{service}.{namespace}")
+    };
     let action = Action::Resource {
         access: Access::Tap,
         kind: Kind::MeshService,
@@ -129,7 +142,10 @@ async fn silence(alarms: Arc<Alarms>, call: Call, body: Input<SilenceRequest>) -
         Ok(())
     };
     let done = alarms.update(&call.caller.user.name, change).await;
-    call.audit_write(&format!("silence {silence} until {}", silence.until), done.as_ref().map(|((), revision)| *revision));
+    call.audit_write(
+        &format!("silence {silence} until {}", silence.until),
+        done.as_ref().map(|((), revision)| *revision),
+    );
     done?;
     ok(&silence)
 }
@@ -138,7 +154,9 @@ async fn unsilence(alarms: Arc<Alarms>, call: Call) -> Answer<Silence> {
     let id = one_line(call.param("id"), 64).to_lowercase();
     let change = |ledger: &mut Ledger| {
         let found = ledger.silences.iter().position(|silence| silence.id == id);
-        let silence = ledger.silences.remove(found.ok_or_else(|| Error::no_kind(format!("there is no silence {id}; `ursactl alarms` lists them")))?);
+        let silence = ledger
+            .silences
+            .remove(found.ok_or_else(|| Error::no_kind(format!("there is no silence {id}; `ursactl alarms` lists them")))?);
         require_services(&call, &silence).map(|()| silence)
     };
     let done = alarms.update(&call.caller.user.name, change).await;
@@ -174,7 +192,9 @@ async fn set_acknowledgement(alarms: &Alarms, call: &Call, new: Option<Acknowled
         match ledger.records.iter_mut().find(|stored| stored.id == id) {
             Some(stored) => *stored = record,
             None if new.is_none() => {}
-            None if shown.silence.is_some() => return Err(Error::conflict(format_args!("alarm {id} is silenced, so nobody was told of it"))),
+            None if shown.silence.is_some() => {
+                return Err(Error::conflict(format_args!("alarm {id} is silenced, so nobody was told of it")));
+            }
             None if has_room => ledger.records.push(record),
             None => {
                 return Err(Error::conflict(format_args!(

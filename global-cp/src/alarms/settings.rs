@@ -109,10 +109,15 @@ impl Notifications {
             problems.check(is_name, || {
                 format!("notifications.receivers: the name {name:?} must have 1 to 63 characters from a-z, 0-9, - and _")
             });
-            for (key, list) in [("meshes", &receiver.meshes), ("namespaces", &receiver.namespaces), ("services", &receiver.services)] {
-                problems.check(list.iter().all(|one| !one.is_empty() && !one.contains(['*', ',', ' ', '/'])), || {
-                    format!("notifications.receivers.{name}.{key} must be a list of whole names, such as [a, b]")
-                });
+            for (key, list) in [
+                ("meshes", &receiver.meshes),
+                ("namespaces", &receiver.namespaces),
+                ("services", &receiver.services),
+            ] {
+                problems.check(
+                    list.iter().all(|one| !one.is_empty() && !one.contains(['*', ',', ' ', '/'])),
+                    || format!("notifications.receivers.{name}.{key} must be a list of whole names, such as [a, b]"),
+                );
             }
             let of_headers = outbound::headers(&receiver.headers).err().map(|why| format!("headers: {why}"));
             for problem in [receiver.url().err().map(str::to_owned), of_headers].into_iter().flatten() {
@@ -196,8 +201,11 @@ mod tests {
 
     #[test]
     fn a_wrong_type_is_not_also_missing() {
-        let variables = [("TYPE", "teams"), ("URL", "http://chat")].map(|(key, value)| (format!("URSA_RECEIVERS__A__{key}"), value.to_owned()));
-        let error = ursa_runtime::config::load_with_env::<Notifications>(None, variables, ()).unwrap_err().to_string();
+        let variables =
+            [("TYPE", "teams"), ("URL", "http://chat")].map(|(key, value)| (format!("URSA_RECEIVERS__A__{key}"), value.to_owned()));
+        let error = ursa_runtime::config::load_with_env::<Notifications>(None, variables, ())
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("must be one of") && !error.contains("missing"), "{error}");
     }
 

@@ -39,9 +39,15 @@ pub(super) struct SilenceRequest {
 impl SilenceRequest {
     /// Returns the silence, without its user and its comment. Its id depends only on what it covers, so a repeated request replaces it.
     pub(super) fn resolve(&self, catalog: &Catalog, now: Timestamp) -> Result<Silence, Error> {
-        let Self { name, mesh, zone, seconds, .. } = self;
+        let Self {
+            name, mesh, zone, seconds, ..
+        } = self;
         if !(1..=MAX_SECONDS).contains(seconds) {
-            return Err(Error::invalid_field(TITLE, "seconds", "a silence must last from 1 second to 7 days"));
+            return Err(Error::invalid_field(
+                TITLE,
+                "seconds",
+                "a silence must last from 1 second to 7 days",
+            ));
         }
         let exists = |kind: Kind, name: &str| catalog.durable.list(kind).any(|one| one.name() == name);
         for (field, kind, value) in [("mesh", Kind::Mesh, mesh), ("zone", Kind::Zone, zone)] {
@@ -55,7 +61,13 @@ impl SilenceRequest {
         } else if zone.is_empty() && (mesh.is_empty() || found.is_empty()) && exists(Kind::Zone, name) {
             found.insert(About::zone(name).in_mesh(mesh));
         }
-        let silence = |About { mesh, zone, namespace, name, .. }: About| Silence {
+        let silence = |About {
+                           mesh,
+                           zone,
+                           namespace,
+                           name,
+                           ..
+                       }: About| Silence {
             id: Subject::of(&[&mesh, &zone, &namespace, &name]).short(),
             mesh,
             zone,
@@ -77,10 +89,20 @@ impl SilenceRequest {
 
     /// Returns the services and workloads that the request can mean. Those of several zones count as one.
     fn services(&self, catalog: &Catalog) -> BTreeSet<About> {
-        let kinds = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService, Kind::Dataplane];
+        let kinds = [
+            Kind::MeshService,
+            Kind::MeshMultiZoneService,
+            Kind::MeshExternalService,
+            Kind::Dataplane,
+        ];
         let all = kinds.into_iter().flat_map(|kind| catalog.list(kind)).map(|one| About {
             kind: String::new(),
-            name: if one.kind() == Kind::Dataplane { one.workload() } else { one.display_name() }.to_owned(),
+            name: if one.kind() == Kind::Dataplane {
+                one.reported_workload()
+            } else {
+                one.display_name()
+            }
+            .to_owned(),
             ..About::of(&one)
         });
         let is_meant = |one: &About| {
@@ -109,11 +131,20 @@ fn covers(silence: &Silence, cause: &About) -> bool {
 pub(super) fn mark(problems: &mut [Problem], silences: &[Silence], now: Timestamp) {
     let (active, mut explained) = (Vec::from_iter(silences.iter().filter(|one| is_active(one, now))), Vec::new());
     for problem in problems.iter_mut() {
-        let covering = problem.causes.iter().map(|cause| active.iter().find(|silence| covers(silence, cause)));
+        let covering = problem
+            .causes
+            .iter()
+            .map(|cause| active.iter().find(|silence| covers(silence, cause)));
         problem.silence = covering.collect::<Option<Vec<_>>>().and_then(|all| Some(all.first()?.id.clone()));
         explained.extend(problem.silence.clone().map(|id| (id, problem.subjects.clone())));
     }
-    for warning in problems.iter_mut().filter(|one| one.silence.is_none() && one.description.severity == Severity::Warning) {
-        warning.silence = explained.iter().find(|(_, subjects)| subjects.contains(&warning.root)).map(|(id, _)| id.clone());
+    for warning in problems
+        .iter_mut()
+        .filter(|one| one.silence.is_none() && one.description.severity == Severity::Warning)
+    {
+        warning.silence = explained
+            .iter()
+            .find(|(_, subjects)| subjects.contains(&warning.root))
+            .map(|(id, _)| id.clone());
     }
 }

@@ -288,7 +288,12 @@ fn every_code_reaches_a_receiver_or_says_why_not() {
         for (verdict, wanted) in [Verdict::Failed, Verdict::Warning].into_iter().zip(wanted) {
             let (mut chat, finding) = (Chat::new(), Finding::new(verdict, "x", "").code(code).about(About::mesh("default")));
             assert_eq!(chat.during(70, &checked(vec![finding])).concat(), wanted, "{code:?}");
-            for alert in chat.ledger.records.iter().flat_map(|record| messages::alerts(record, "", "", chat.now)) {
+            for alert in chat
+                .ledger
+                .records
+                .iter()
+                .flat_map(|record| messages::alerts(record, "", "", chat.now))
+            {
                 assert_eq!([&alert["labels"]["code"], &alert["labels"]["mesh"]], [code.name(), "default"]);
             }
         }
@@ -298,7 +303,8 @@ fn every_code_reaches_a_receiver_or_says_why_not() {
 #[test]
 fn each_mesh_has_its_own_alarm_and_a_further_subject_is_sent() {
     let seen = |all: &[(&str, &str)]| {
-        let finding = |(mesh, name): &(&str, &str)| Finding::new(Verdict::Failed, *name, "").about(About::named("MeshJWT", name).in_mesh(mesh));
+        let finding =
+            |(mesh, name): &(&str, &str)| Finding::new(Verdict::Failed, *name, "").about(About::named("MeshJWT", name).in_mesh(mesh));
         checked(all.iter().map(finding).collect())
     };
     let (mut chat, all) = (Chat::new(), [("a", "x"), ("b", "x"), ("b", "y")]);
@@ -327,7 +333,11 @@ fn an_alarm_that_gets_worse_is_sent_again_and_loses_its_acknowledgement() {
     };
     let (mut chat, denied) = (Chat::new(), bad(Kind::Refused, 0.6, "denied"));
     assert_eq!(chat.during(10, &calls(&[bad(Kind::Refused, 0.1, "denied")])), ["Critical: denied"]);
-    assert_eq!(chat.during(100, &calls(std::slice::from_ref(&denied))), NOTHING, "the first minute fills up");
+    assert_eq!(
+        chat.during(100, &calls(std::slice::from_ref(&denied))),
+        NOTHING,
+        "the first minute fills up"
+    );
     chat.ledger.records[0].acknowledge(Some(Acknowledgement::default()));
     assert_eq!(chat.during(100, &calls(&[denied, bad(Kind::Failed, 0.2, "some")])), ["Worse: some"]);
     assert_eq!(chat.ledger.records[0].acknowledged, None);
@@ -336,8 +346,15 @@ fn an_alarm_that_gets_worse_is_sent_again_and_loses_its_acknowledgement() {
         assert_eq!(chat.during(100, &calls(&[bad(Kind::Failed, share, "more")])).concat(), wanted);
     }
     let alerts = messages::alerts(&chat.ledger.records[0], "", "", chat.now);
-    let stages = Vec::from_iter(alerts.iter().map(|alert| [&alert["labels"]["code"], &alert["labels"]["escalation"]]));
-    assert_eq!(json!(stages), json!([["calls-denied", null], ["calls-fail", "1"], ["calls-fail", "2"]]));
+    let stages = Vec::from_iter(
+        alerts
+            .iter()
+            .map(|alert| [&alert["labels"]["code"], &alert["labels"]["escalation"]]),
+    );
+    assert_eq!(
+        json!(stages),
+        json!([["calls-denied", null], ["calls-fail", "1"], ["calls-fail", "2"]])
+    );
 }
 
 #[test]
@@ -363,7 +380,13 @@ fn a_silence_covers_a_cause_and_its_consequences_until_it_ends() {
         ..Silence::default()
     };
     chat.ledger.silences = ["pay", "cart", "db"].map(silence).into();
-    let all = [fails("cart"), fails("pay"), follows("web", "pay"), fails("pay.b"), follows("db", "pay.b")];
+    let all = [
+        fails("cart"),
+        fails("pay"),
+        follows("web", "pay"),
+        fails("pay.b"),
+        follows("db", "pay.b"),
+    ];
     assert_eq!(chat.during(300, &calls(&all)), ["Critical: pay.b"]);
     assert_eq!(chat.during(290, &calls(&all[1..])), NOTHING);
     assert_eq!(chat.during(300, &calls(&all[1..])), ["Critical: pay"]);
@@ -373,10 +396,22 @@ fn a_silence_covers_a_cause_and_its_consequences_until_it_ends() {
 #[test]
 fn a_receiver_gets_the_alarms_that_affect_what_it_selects() {
     let list = |name: &str| Vec::from_iter((!name.is_empty()).then(|| name.to_owned()));
-    for (mesh, namespace, service, count) in [("", "shop", "", 1), ("default", "", "web", 1), ("", "", "web.shop", 1), ("other", "shop", "", 0)] {
-        let mut chat = Chat::selecting(Selector { meshes: list(mesh), namespaces: list(namespace), services: list(service) });
+    for (mesh, namespace, service, count) in [
+        ("", "shop", "", 1),
+        ("default", "", "web", 1),
+        ("", "", "web.shop", 1),
+        ("other", "shop", "", 0),
+    ] {
+        let mut chat = Chat::selecting(Selector {
+            meshes: list(mesh),
+            namespaces: list(namespace),
+            services: list(service),
+        });
         assert_eq!(chat.during(100, &calls(&[fails("pay"), fails("db")])), NOTHING);
-        assert_eq!(chat.during(100, &calls(&[fails("pay"), follows("web.shop", "pay")])), ["Critical: pay"][..count]);
+        assert_eq!(
+            chat.during(100, &calls(&[fails("pay"), follows("web.shop", "pay")])),
+            ["Critical: pay"][..count]
+        );
         assert_eq!(chat.during(3700, &calls(&[])), ["Resolved: pay"][..count]);
         assert!(chat.ledger.is_empty());
     }
@@ -389,7 +424,10 @@ fn a_node_without_a_receiver_is_named_until_no_node_has_it() {
     with.receivers.insert("chat".to_owned());
     ledger.report(1, &with, &[1, 2]);
     ledger.report(2, &without, &[1, 2]);
-    assert_eq!(super::failing_receivers(Ok(ledger.clone()))[0].message, "While node 2 leads, nothing is sent to chat");
+    assert_eq!(
+        super::failing_receivers(Ok(ledger.clone()))[0].message,
+        "While node 2 leads, nothing is sent to chat"
+    );
     ledger.report(2, &without, &[2]);
     assert!(ledger.is_empty());
 }

@@ -66,7 +66,11 @@ impl Tracker {
         for record in ledger.records.iter_mut().filter(|record| record.ended.is_none()) {
             record.follow(seen, now);
             let severity = record.description.severity;
-            let has_settled = |finding| self.present.get(&(finding, severity)).is_some_and(|since| self.has_settled(*since, now));
+            let has_settled = |finding| {
+                self.present
+                    .get(&(finding, severity))
+                    .is_some_and(|since| self.has_settled(*since, now))
+            };
             record.announce(seen, &self.receivers, has_settled, now);
             let (since, proof) = match (record.state(seen), before.get(&record.id)) {
                 ((State::Recovering, proof), gone) => (gone.map_or(now, |(since, _)| *since), proof),

@@ -198,23 +198,61 @@ async fn an_expiring_ca_reaches_the_team_of_its_mesh_and_a_silenced_zone_reaches
     let receivers = json!({"all": {"type": "slack", "url": all.url}, "team": {"type": "slack", "url": team.url, "meshes": ["b"]}});
     configure(&cluster, &receivers);
     cluster.start_all().await;
-    send(&cluster, 1, "PUT", "/zones/north", Some(json!({"type": "Zone", "name": "north", "enabled": false}))).await;
+    send(
+        &cluster,
+        1,
+        "PUT",
+        "/zones/north",
+        Some(json!({"type": "Zone", "name": "north", "enabled": false})),
+    )
+    .await;
     for (name, seconds) in [("nort", 60), ("", 60), ("north", 0), ("north", 7 * 86_400 + 1)] {
-        let answer = cluster.call(1, "POST", "/alarms/_silences", Some(&json!({"name": name, "seconds": seconds}))).await;
+        let answer = cluster
+            .call(1, "POST", "/alarms/_silences", Some(&json!({"name": name, "seconds": seconds})))
+            .await;
         assert_eq!(answer.unwrap().0, 400, "{name} {seconds}");
     }
-    let silence = send(&cluster, 1, "POST", "/alarms/_silences", Some(json!({"name": "north", "seconds": 7 * 86_400}))).await;
+    let silence = send(
+        &cluster,
+        1,
+        "POST",
+        "/alarms/_silences",
+        Some(json!({"name": "north", "seconds": 7 * 86_400})),
+    )
+    .await;
     add_zone(&cluster).await;
     for mesh in ["a", "b"] {
-        send(&cluster, 1, "PUT", &format!("/meshes/{mesh}"), Some(json!({"type": "Mesh", "name": mesh}))).await;
-        send(&cluster, 1, "PUT", &format!("/meshes/{mesh}/meshtrusts/old"), Some(expiring_trust(mesh))).await;
+        send(
+            &cluster,
+            1,
+            "PUT",
+            &format!("/meshes/{mesh}"),
+            Some(json!({"type": "Mesh", "name": mesh})),
+        )
+        .await;
+        send(
+            &cluster,
+            1,
+            "PUT",
+            &format!("/meshes/{mesh}/meshtrusts/old"),
+            Some(expiring_trust(mesh)),
+        )
+        .await;
     }
     for (chat, mesh) in [(&all, "a"), (&all, "b"), (&team, "b")] {
-        chat.wait_for(&format!("Warning: A CA of trust domain old.example expires in 23h (mesh {mesh})")).await;
+        chat.wait_for(&format!("Warning: A CA of trust domain old.example expires in 23h (mesh {mesh})"))
+            .await;
     }
     assert_eq!(all.texts_with("north"), [""; 0]);
     assert_eq!(of_zone(&cluster.get(1, "/alarms").await)["silence"], silence["id"]);
-    send(&cluster, 1, "DELETE", &format!("/alarms/_silences/{}", silence["id"].as_str().unwrap()), None).await;
+    send(
+        &cluster,
+        1,
+        "DELETE",
+        &format!("/alarms/_silences/{}", silence["id"].as_str().unwrap()),
+        None,
+    )
+    .await;
     all.wait_for("Critical: Zone north").await;
     assert_eq!(team.texts_with("").len(), 1);
 }
@@ -228,7 +266,14 @@ async fn retry_after_is_obeyed_and_a_refused_message_holds_up_no_other() {
     cluster.start_all().await;
     add_zone(&cluster).await;
     chat.wait_for("Zone north").await;
-    send(&cluster, 1, "PUT", "/zones/south", Some(json!({"type": "Zone", "name": "south", "enabled": true}))).await;
+    send(
+        &cluster,
+        1,
+        "PUT",
+        "/zones/south",
+        Some(json!({"type": "Zone", "name": "south", "enabled": true})),
+    )
+    .await;
     chat.wait_for("Zone south").await;
     let times = chat.times();
     assert!((times[1] - times[0]).as_secs() >= 4, "{times:?}");
@@ -242,7 +287,10 @@ async fn a_restore_ends_the_alerts_that_its_backup_lacks_and_uses_no_id_again() 
     let Some(_alertmanager) = alertmanager(&cluster, &address, &pager) else {
         return;
     };
-    configure(&cluster, &json!({"pager": {"type": "alertmanager", "url": format!("http://{address}")}}));
+    configure(
+        &cluster,
+        &json!({"pager": {"type": "alertmanager", "url": format!("http://{address}")}}),
+    );
     cluster.start_all().await;
     let [config, key, file, data] = ["node1.yaml", "key", "b.age", "data1"].map(|name| cluster.path(name));
     let done = |args: &[&str]| {
@@ -256,11 +304,31 @@ async fn a_restore_ends_the_alerts_that_its_backup_lacks_and_uses_no_id_again() 
     let old = wait::until("Alertmanager pages", async || pager.documents().pop()).await["groupLabels"].take();
     cluster.stop(1).await;
     std::fs::remove_dir_all(&data).unwrap();
-    done(&["restore", "--from", &file, "--identity", &key, "--config", &config, "--data-dir", &data]);
+    done(&[
+        "restore",
+        "--from",
+        &file,
+        "--identity",
+        &key,
+        "--config",
+        &config,
+        "--data-dir",
+        &data,
+    ]);
     cluster.start_all().await;
-    wait::until("the token is written", async || crate::nodes::data(&cluster, 1, "admin-user-token").exists()).await;
+    wait::until("the token is written", async || {
+        crate::nodes::data(&cluster, 1, "admin-user-token").exists()
+    })
+    .await;
     add_zone(&cluster).await;
-    let pages = async || BTreeSet::from_iter(pager.documents().iter().map(|page| (page["groupLabels"] == old, page["status"] == "firing")));
+    let pages = async || {
+        BTreeSet::from_iter(
+            pager
+                .documents()
+                .iter()
+                .map(|page| (page["groupLabels"] == old, page["status"] == "firing")),
+        )
+    };
     let wanted = BTreeSet::from([(true, true), (true, false), (false, true)]);
     wait::for_state("only the old alert ends", pages, |all| *all == wanted).await;
 }

@@ -105,7 +105,10 @@ impl std::fmt::Display for Silence {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(if self.service.is_empty() { "everything" } else { &self.service })?;
         let parts = [(".", &self.namespace), (" of mesh ", &self.mesh), (" in zone ", &self.zone)];
-        parts.iter().filter(|(_, value)| !value.is_empty()).try_for_each(|(before, value)| write!(f, "{before}{value}"))
+        parts
+            .iter()
+            .filter(|(_, value)| !value.is_empty())
+            .try_for_each(|(before, value)| write!(f, "{before}{value}"))
     }
 }
 

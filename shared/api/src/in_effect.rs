@@ -162,10 +162,17 @@ mod tests {
     #[test]
     fn only_disconnected_proxies_that_the_change_may_affect_leave_it_unknown() {
         let offline = json!({"count": 1, "names": ["web-1"]});
-        for (unreached, summary, is_good) in [(json!({"east": offline}), "1 of 2", false), (json!({}), "1 of 1", true), (Value::Null, "1 of 1", false)] {
+        for (unreached, summary, is_good) in [
+            (json!({"east": offline}), "1 of 2", false),
+            (json!({}), "1 of 1", true),
+            (Value::Null, "1 of 1", false),
+        ] {
             let answer = json!({"affected": 1, "running": 1, "zones": [{"zone": "east", "offline": offline}], "unreached": unreached});
             let answer: InEffect = serde_json::from_value(answer).unwrap();
-            assert!(answer.summary().contains(summary) && answer.assessment().is_good() == is_good, "{answer:?}");
+            assert!(
+                answer.summary().contains(summary) && answer.assessment().is_good() == is_good,
+                "{answer:?}"
+            );
         }
     }
 

@@ -108,18 +108,23 @@ impl Check {
             // Meshes and zones take turns, so that one with many findings hides no other.
             let mut counts = BTreeMap::<_, usize>::new();
             findings.sort_by_cached_key(|finding| {
-                let count = counts.entry((finding.verdict, finding.code.clone(), finding.subject.scope())).or_default();
+                let count = counts
+                    .entry((finding.verdict, finding.code.clone(), finding.subject.scope()))
+                    .or_default();
                 *count += 1;
                 (Reverse(finding.verdict), *count)
             });
             let rest = findings.split_off(MAX_FINDINGS - 1);
-            findings.extend(rest.first().map(|next| match rest.iter().filter(|one| one.verdict > Verdict::Ok).count() {
-                0 => Finding::ok(format!("{} more checks of this kind pass", rest.len())),
-                more => Finding {
-                    message: format!("{more} more checks of this kind do not pass. The first: {}", next.message),
-                    ..next.clone()
-                },
-            }));
+            findings.extend(
+                rest.first()
+                    .map(|next| match rest.iter().filter(|one| one.verdict > Verdict::Ok).count() {
+                        0 => Finding::ok(format!("{} more checks of this kind pass", rest.len())),
+                        more => Finding {
+                            message: format!("{more} more checks of this kind do not pass. The first: {}", next.message),
+                            ..next.clone()
+                        },
+                    }),
+            );
         }
         let check = name.to_owned();
         findings.into_iter().map(move |mut finding| {
@@ -133,7 +138,11 @@ impl Check {
 
     /// Returns the finding's code. For a finding of a release before 0.6, that is the name of its check.
     pub fn code(&self) -> &str {
-        if self.finding.code.is_empty() { &self.check } else { &self.finding.code }
+        if self.finding.code.is_empty() {
+            &self.check
+        } else {
+            &self.finding.code
+        }
     }
 }
 
@@ -161,7 +170,10 @@ pub fn of(evidence: &Evidence) -> Report {
         ),
         ("authorities", authorities::findings(evidence)),
         ("retries", retries::old_defaults(&initial(Kind::MeshRetry))),
-        ("limits", limits::old_defaults(&initial(Kind::MeshCircuitBreaker), &initial(Kind::MeshTimeout))),
+        (
+            "limits",
+            limits::old_defaults(&initial(Kind::MeshCircuitBreaker), &initial(Kind::MeshTimeout)),
+        ),
         ("hidden-zones", hidden_zones::findings(evidence)),
         ("connections", workloads.findings()),
         ("lost-proxies", lost(evidence)),
@@ -205,7 +217,8 @@ pub fn zones(zones: &[Named]) -> Vec<Finding> {
             Verdict::Failed,
             format!("Other zones cannot call zone {name}: {}", health.reason),
             INGRESS_ADVICE,
-        ).code(Code::IngressDown),
+        )
+        .code(Code::IngressDown),
         // A control plane before 0.5 says so only in the reason.
         _ if health.disabled || health.reason == "it is disabled" => {
             Finding::new(Verdict::Warning, format!("Zone {name} is disabled"), "Enable it, or delete it")
@@ -220,7 +233,8 @@ pub fn zones(zones: &[Named]) -> Vec<Finding> {
                 Verdict::Failed,
                 message,
                 format!("Start its control plane; `ursactl events zone {name}` says what happened, such as a refused token"),
-            ).code(Code::ZoneOffline)
+            )
+            .code(Code::ZoneOffline)
         }
     };
     let finding = |zone: &Named| judge(zone).about(Subject::zone(&zone.name));
@@ -248,7 +262,8 @@ fn own_ingress(evidence: &Evidence) -> Vec<Finding> {
             Verdict::Failed,
             format!("Other zones cannot call this zone: {problem}"),
             INGRESS_ADVICE,
-        ).code(Code::IngressDown)
+        )
+        .code(Code::IngressDown)
     }))
 }
 
@@ -316,7 +331,8 @@ fn calls(evidence: &Evidence, incidents: &[Incident], services: &Services) -> Ve
             Verdict::Unknown,
             format!("The calls from zone {} are not known: {}", missing.zone, missing.reason),
             "",
-        ).about(Subject::zone(&missing.zone))
+        )
+        .about(Subject::zone(&missing.zone))
     };
     found.extend(evidence.missing.iter().map(unknown));
     found
@@ -364,11 +380,14 @@ fn destinations(evidence: &Evidence) -> Vec<Finding> {
             proxying.get("redirectPortOutbound").is_some() && proxying.get("reachableBackends").is_none()
         };
         let sidecars = Some(catalog.list_in(Kind::Dataplane, name).iter().filter(has_all).count()).filter(|all| *all > 0)?;
-        Some(Finding::new(
-            Verdict::Warning,
-            format!("In mesh {name}, {sidecars} sidecars each hold all {services} services, at about 180 KiB a service"),
-            format!("Give the Mesh the label `{DESTINATIONS}: on-demand` and restart them; the value `all` ends this warning"),
-        ).about(Subject::of(mesh)))
+        Some(
+            Finding::new(
+                Verdict::Warning,
+                format!("In mesh {name}, {sidecars} sidecars each hold all {services} services, at about 180 KiB a service"),
+                format!("Give the Mesh the label `{DESTINATIONS}: on-demand` and restart them; the value `all` ends this warning"),
+            )
+            .about(Subject::of(mesh)),
+        )
     };
     evidence.catalog.list(Kind::Mesh).iter().filter_map(finding).collect()
 }

@@ -93,7 +93,11 @@ pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
         }
         let all = of_mesh(&evidence.catalog, mesh.name());
         let is_ours = |hidden: &&HiddenZone| evidence.here.as_ref().is_none_or(|here| *here == hidden.zone);
-        found.extend(all.iter().filter(is_ours).map(|hidden| of_zone(evidence, hidden).about(Subject::mesh(mesh.name()).in_zone(&hidden.zone))));
+        found.extend(
+            all.iter()
+                .filter(is_ours)
+                .map(|hidden| of_zone(evidence, hidden).about(Subject::mesh(mesh.name()).in_zone(&hidden.zone))),
+        );
         found.extend(same_identities(&all));
         found.extend(unbalanced(evidence, mesh.name(), &all));
     }

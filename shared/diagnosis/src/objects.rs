@@ -21,7 +21,9 @@ pub const OBJECT_EVENTS: [(Reason, u64); 4] = [
 /// Returns a failure for each invalid object, and a warning for the zones that cannot read objects or refuse resources.
 pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
     let advice = "Correct or delete the object; `kubectl describe` shows its status";
-    let finding = |Event { zone, subject, message, .. }: &Event| {
+    let finding = |Event {
+                       zone, subject, message, ..
+                   }: &Event| {
         let (namespace, name) = subject.name.split_once('/').unwrap_or(("", &subject.name));
         let mut about = crate::Subject::named(&subject.kind, name).in_mesh(&subject.mesh).in_zone(zone);
         namespace.clone_into(&mut about.namespace);

@@ -67,7 +67,10 @@ fn a_service_is_offline_without_its_proxies_and_unknown_without_its_zone() {
 /// Returns the code and the verdict of each finding that does not pass.
 fn codes(mesh: &Mesh) -> Vec<String> {
     let found = check::of(&evidence(mesh)).checks.into_iter().map(|check| check.finding);
-    found.filter(|one| one.verdict > Verdict::Ok).map(|one| format!("{} {:?}", one.code, one.verdict)).collect()
+    found
+        .filter(|one| one.verdict > Verdict::Ok)
+        .map(|one| format!("{} {:?}", one.code, one.verdict))
+        .collect()
 }
 
 #[test]

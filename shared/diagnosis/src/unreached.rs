@@ -31,8 +31,14 @@ pub fn of(catalog: &Catalog, answer: &InEffect, revision: Option<u64>) -> BTreeM
         by_zone.entry(proxy.zone().unwrap_or_default().to_owned()).or_default().push(proxy);
     }
     let changed = revision.and_then(|revision| {
-        let set = catalog.durable.changes_since(revision.checked_sub(1)?).ok()?.find(|set| set.revision == revision)?;
-        Some(Vec::from_iter(set.changes.iter().flat_map(|one| one.before.iter().chain(&one.after))))
+        let set = catalog
+            .durable
+            .changes_since(revision.checked_sub(1)?)
+            .ok()?
+            .find(|set| set.revision == revision)?;
+        Some(Vec::from_iter(
+            set.changes.iter().flat_map(|one| one.before.iter().chain(&one.after)),
+        ))
     });
     for (zone, offline) in zones {
         let (mut proxies, mut names) = (by_zone.remove(zone).unwrap_or_default(), Vec::new());
@@ -69,7 +75,11 @@ fn name_in_zone(proxy: &Resource) -> String {
 }
 
 fn may_affect(changed: &Resource, proxy: &Arc<Resource>) -> bool {
-    let mesh = if changed.kind() == Kind::Mesh { changed.name() } else { changed.mesh() };
+    let mesh = if changed.kind() == Kind::Mesh {
+        changed.name()
+    } else {
+        changed.mesh()
+    };
     let selected = || {
         changed.kind().descriptor().policy?;
         let target: Option<TargetRef> = serde_json::from_value(changed.spec.value()["targetRef"].clone()).ok()?;

@@ -158,7 +158,8 @@ async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
     tab.shows("Traffic").await?;
     tab.click("//nav/a[.='Traffic']").await?;
     tab.shows("Calls over time").await?;
-    let is_linked = "return [...document.querySelectorAll('.lines li:has(> a)')].some((one) => one.textContent.includes('impatient-frontend'))";
+    let is_linked =
+        "return [...document.querySelectorAll('.lines li:has(> a)')].some((one) => one.textContent.includes('impatient-frontend'))";
     tab.returns(is_linked, &true.into()).await?;
     tab.click("//li[contains(div, 'impatient-frontend')]/a").await?;
     for text in ["impatient-frontend", "Roll back…", "In the last 15 minutes:"] {

@@ -60,7 +60,10 @@ async fn a_full_disk_is_named(clouds: &mut Clouds) -> tokio::process::Child {
         clouds,
         "check",
         false,
-        &["The own checks of zone hub are not known", "The own checks of zones east, west pass"],
+        &[
+            "The own checks of zone hub are not known",
+            "The own checks of zones east, west pass",
+        ],
     )
     .await;
 

@@ -69,7 +69,12 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     let libraries = "return performance.getEntriesByType('resource').filter(({ name }) => name.endsWith('/dagre.js')).length";
     anyhow::ensure!(tab.run(libraries).await? == 0, "the overview has loaded the layout library");
 
-    has(&tab, ".tabs a", &["Alarms", "History", "Overview", "Policies", "Services", "Traffic"]).await?;
+    has(
+        &tab,
+        ".tabs a",
+        &["Alarms", "History", "Overview", "Policies", "Services", "Traffic"],
+    )
+    .await?;
     tab.click("//nav/a[.='Traffic']").await?;
     has(&tab, ".pages a", &["Map", "Tap", "Traffic", "Why"]).await?;
     tab.click("//nav/a[.='Map']").await?;
@@ -115,10 +120,17 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     tab.returns("return location.hash", &json!("#/map/kri_msvc_default_west__pay_"))
         .await?;
 
-    let is_linked = "return [...document.querySelectorAll('.lines a')].some((one) => one.textContent.startsWith('Calls to pay in west fail'))";
+    let is_linked =
+        "return [...document.querySelectorAll('.lines a')].some((one) => one.textContent.startsWith('Calls to pay in west fail'))";
     tab.returns(is_linked, &json!(true)).await?;
     tab.click("//li/a[contains(., 'Calls to pay in west fail')]").await?;
-    for text in ["Acknowledge", "In the last 15 minutes:", "Timeline", "The call does not work: ", "got gRPC status INTERNAL"] {
+    for text in [
+        "Acknowledge",
+        "In the last 15 minutes:",
+        "Timeline",
+        "The call does not work: ",
+        "got gRPC status INTERNAL",
+    ] {
         tab.shows(text).await?;
     }
     tab.click("//button[.='Show the failing requests']").await?;

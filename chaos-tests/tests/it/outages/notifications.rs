@@ -51,14 +51,32 @@ async fn a_firewall_before_a_zones_control_plane_is_one_warning_and_fails_a_wait
     let nft = async |rules: &str| {
         let mut command = tokio::process::Command::new("nft");
         command.arg(rules);
-        assert!(mesh.clouds.host("west").start(command).await.unwrap().wait().await.unwrap().success());
+        assert!(
+            mesh.clouds
+                .host("west")
+                .start(command)
+                .await
+                .unwrap()
+                .wait()
+                .await
+                .unwrap()
+                .success()
+        );
     };
-    wait::for_state("calls are counted", async || ursactl("traffic").await, |(_, text)| text.contains("cart")).await;
+    wait::for_state(
+        "calls are counted",
+        async || ursactl("traffic").await,
+        |(_, text)| text.contains("cart"),
+    )
+    .await;
     let (is_silenced, text) = ursactl("alarms silence pay --for 1h").await;
     assert!(is_silenced && text.contains("silence of pay of mesh default until"), "{text}");
 
-    nft("add table ip cut; add chain ip cut in { type filter hook input priority 0; }; add rule ip cut in tcp flags & rst != 0 accept; \
-         add rule ip cut in tcp dport 5678 reject with tcp reset; add rule ip cut in tcp sport 5678 reject with tcp reset").await;
+    nft(
+        "add table ip cut; add chain ip cut in { type filter hook input priority 0; }; add rule ip cut in tcp flags & rst != 0 accept; \
+         add rule ip cut in tcp dport 5678 reject with tcp reset; add rule ip cut in tcp sport 5678 reject with tcp reset",
+    )
+    .await;
     // The zone notices at once that all connections are gone if it has something to send.
     let timeout = json!({"rules": [{"default": {"idleTimeout": "7m"}}]});
     mesh.global().put(resource("MeshTimeout", "idle", timeout)).await.unwrap();
@@ -67,7 +85,10 @@ async fn a_firewall_before_a_zones_control_plane_is_one_warning_and_fails_a_wait
     let (is_well, text) = ursactl("check").await;
     assert!(is_well && text.contains(warning), "{text}");
     let (is_done, text) = ursactl("delete meshtimeout idle --wait=all --timeout 5s").await;
-    assert!(!is_done && text.contains("proxies of zone west are not connected") && text.contains("cart-1"), "{text}");
+    assert!(
+        !is_done && text.contains("proxies of zone west are not connected") && text.contains("cart-1"),
+        "{text}"
+    );
 
     nft("delete table ip cut").await;
     chat.wait_for(&format!("Resolved: {warning}")).await;

@@ -1,5 +1,8 @@
 //! Finds wrong clocks: on this machine, on the control plane's nodes, in zones, and on machines with proxies.
-use ursa_diagnosis::{Finding, Verdict, check::{of_events, plane}};
+use ursa_diagnosis::{
+    Finding, Verdict,
+    check::{of_events, plane},
+};
 use ursa_runtime::clock::ClockError;
 
 use super::Facts;

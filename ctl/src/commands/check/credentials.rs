@@ -1,7 +1,10 @@
 //! Checks expiry: the user's token, node certificates and certificate authorities.
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
-use ursa_diagnosis::{Finding, check::{authorities, plane}};
+use ursa_diagnosis::{
+    Finding,
+    check::{authorities, plane},
+};
 
 use super::Facts;
 
@@ -12,9 +15,16 @@ pub(super) fn token(facts: &Facts) -> Vec<Finding> {
     let claims = facts.context.token.split('.').nth(1).and_then(claims);
     let ends = claims.and_then(|claims| OffsetDateTime::from_unix_timestamp(claims["exp"].as_i64()?).ok());
     let advice = "Get a new one: `ursactl token user`, then `ursactl login`";
-    ends.map(|ends| plane::expiry("Your token", (ends - facts.now()).whole_seconds(), SOON_OF_TOKEN.whole_seconds(), advice))
-        .into_iter()
-        .collect()
+    ends.map(|ends| {
+        plane::expiry(
+            "Your token",
+            (ends - facts.now()).whole_seconds(),
+            SOON_OF_TOKEN.whole_seconds(),
+            advice,
+        )
+    })
+    .into_iter()
+    .collect()
 }
 
 /// Decodes the claims of a token without verifying them.
@@ -31,8 +41,13 @@ pub(super) fn of_node(facts: &Facts) -> Vec<Finding> {
 /// Checks the control plane's CA and the CAs of the meshes' trust domains.
 pub(super) fn authorities(facts: &Facts) -> Vec<Finding> {
     let now = facts.now().unix_timestamp();
-    let trusts = facts.items("/meshtrusts").iter().flat_map(|trust| authorities::of_trust(&trust["spec"], now));
+    let trusts = facts
+        .items("/meshtrusts")
+        .iter()
+        .flat_map(|trust| authorities::of_trust(&trust["spec"], now));
     // The control plane reports its own CA if that expires soon.
-    let own = plane::authority(&facts.context.ca, now).into_iter().filter(|_| facts.reported("ca").is_empty());
+    let own = plane::authority(&facts.context.ca, now)
+        .into_iter()
+        .filter(|_| facts.reported("ca").is_empty());
     authorities::summarized(own.chain(trusts).collect())
 }

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use ursa_api::index::Index;
 use ursa_ctl_client::client::typed;
-use ursa_diagnosis::{Finding, Subject, Verdict, check::{self, of_events, up_to_date}};
+use ursa_diagnosis::{
+    Finding, Subject, Verdict,
+    check::{self, of_events, up_to_date},
+};
 
 use super::Facts;
 use crate::health::Overview;
@@ -12,7 +15,9 @@ use crate::resource::{ZONE, display_name, label};
 
 pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
     let all = facts.items("/meshidentities");
-    let statuses = all.iter().map(|identity| (Subject::named("MeshIdentity", display_name(identity)), &identity["status"]));
+    let statuses = all
+        .iter()
+        .map(|identity| (Subject::named("MeshIdentity", display_name(identity)), &identity["status"]));
     let mut found = facts.of_itself("identities", || Some(check::unready_identities(statuses)));
     // A global control plane does not see the status of a MeshIdentity in the zones. If a zone's own checks are not known, use its events.
     let report = facts.health.as_ref().filter(|report| report.checks_itself);
@@ -51,7 +56,9 @@ pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
     let others = facts.items("/dataplanes/_overview").iter().filter(is_unknown);
     let earlier = others.filter(|proxy| Overview::of(proxy).open_connection().refused > 0);
     found.extend(up_to_date::have_refused(earlier.map(display_name)));
-    found.extend(of_events::refused(facts.events("/events?type=Warning&reason=ProxyRefused&since=1h")));
+    found.extend(of_events::refused(
+        facts.events("/events?type=Warning&reason=ProxyRefused&since=1h"),
+    ));
     found
 }
 

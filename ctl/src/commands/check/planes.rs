@@ -1,5 +1,8 @@
 //! Checks the control plane's nodes and its zones.
-use ursa_diagnosis::{Finding, Verdict, check::{self, up_to_date}};
+use ursa_diagnosis::{
+    Finding, Verdict,
+    check::{self, up_to_date},
+};
 
 use super::Facts;
 

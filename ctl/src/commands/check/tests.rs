@@ -186,7 +186,10 @@ fn a_control_plane_that_checks_itself_is_not_checked_again() {
 #[test]
 fn a_command_that_the_control_plane_offers_gets_the_users_flags() {
     let offer = json!({"check": "retries", "verdict": "warning", "message": "", "advice": "printf %s '{}' | ursactl apply -f -"});
-    let mut facts = facts(&[(HEALTH, json!({"verdict": "warning", "checks": [offer], "zones": [], "hasCodes": true}))]);
+    let mut facts = facts(&[(
+        HEALTH,
+        json!({"verdict": "warning", "checks": [offer], "zones": [], "hasCodes": true}),
+    )]);
     facts.access.context = Some("my global".into());
     assert!(findings(&facts)[0].finding.advice.ends_with("apply -f - --context 'my global'"));
 }

@@ -81,7 +81,10 @@ fn of_group(root: Subject, group: &[&Incident]) -> Option<Problem> {
     problem.since = Timestamp::parse_rfc3339(&first.since);
     let is_acute = group.iter().any(|incident| incident.is_acute());
     problem.trigger = if is_acute { Trigger::AtOnce } else { Trigger::Never };
-    problem.doubt = group.iter().find_map(|incident| incident.alarm.unknown.clone()).filter(|_| !is_acute);
+    problem.doubt = group
+        .iter()
+        .find_map(|incident| incident.alarm.unknown.clone())
+        .filter(|_| !is_acute);
     let worst = group.iter().min_by_key(|incident| (!incident.is_acute(), incident.alarm.what))?;
     problem.description.code = check::of_incident(worst).code;
     problem.harm = is_acute.then(|| worst.alarm.extent_of_harm());
@@ -93,7 +96,9 @@ fn of_group(root: Subject, group: &[&Incident]) -> Option<Problem> {
     let nearest = Vec::from_iter(group.iter().filter(|incident| incident.root.is_none() == has_cause));
     problem.baselines = nearest.iter().flat_map(|incident| incident.baselines()).collect();
     if first.blame != Blame::Ingress {
-        let causes = nearest.iter().map(|one| About::service(&one.alarm.mesh, one.root.as_ref().unwrap_or(&one.alarm.service)));
+        let causes = nearest
+            .iter()
+            .map(|one| About::service(&one.alarm.mesh, one.root.as_ref().unwrap_or(&one.alarm.service)));
         problem.causes = causes.collect();
     }
     Some(problem)

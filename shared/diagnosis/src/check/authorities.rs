@@ -11,7 +11,11 @@ pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
     let now = i64::try_from(evidence.now.0 / 1000).unwrap_or(i64::MAX);
     let mut found = Vec::new();
     for trust in evidence.list(Kind::MeshTrust) {
-        found.extend(of_trust(&trust.spec.value(), now).into_iter().map(|one| one.about(Subject::of(&trust))));
+        found.extend(
+            of_trust(&trust.spec.value(), now)
+                .into_iter()
+                .map(|one| one.about(Subject::of(&trust))),
+        );
     }
     summarized(found)
 }
@@ -21,7 +25,10 @@ pub fn of_trust(spec: &Value, now: i64) -> Vec<Finding> {
     let title = format!("A CA of trust domain {}", spec["trustDomain"].as_str().unwrap_or_default());
     let (bundles, mut found) = (spec["caBundles"].as_array().into_iter().flatten(), Vec::new());
     for bundle in bundles.filter_map(|bundle| Bundle::parse(bundle["pem"]["value"].as_str()?).ok()) {
-        let left = bundle.certificates().iter().map(|ca| ca.validity().1.unix_timestamp().saturating_sub(now));
+        let left = bundle
+            .certificates()
+            .iter()
+            .map(|ca| ca.validity().1.unix_timestamp().saturating_sub(now));
         found.extend(left.map(|left| expiry(&title, left, CERTIFICATE_NOTICE, "Give its MeshIdentity a new CA")));
     }
     // A provider may keep an expired CA beside its successor for a while, which is no outage.
@@ -36,7 +43,9 @@ pub fn summarized(mut found: Vec<Finding>) -> Vec<Finding> {
     let count = found.len();
     found.retain(|finding| finding.verdict > Verdict::Ok);
     if found.is_empty() && count > 0 {
-        found.push(Finding::ok(format!("None of {count} certificate authorities expires within 30 days")));
+        found.push(Finding::ok(format!(
+            "None of {count} certificate authorities expires within 30 days"
+        )));
     }
     found
 }

@@ -23,11 +23,14 @@ pub fn unready_identities<'a>(identities: impl ExactSizeIterator<Item = (Subject
             text("type").unwrap_or_default(),
             text("message").or(text("reason")).unwrap_or_default(),
         );
-        Some(Finding::new(
-            Verdict::Failed,
-            format!("MeshIdentity {} cannot issue certificates: {condition}: {why}", subject.name),
-            "Fix the MeshIdentity: proxies that have no certificate yet accept no calls",
-        ).about(subject))
+        Some(
+            Finding::new(
+                Verdict::Failed,
+                format!("MeshIdentity {} cannot issue certificates: {condition}: {why}", subject.name),
+                "Fix the MeshIdentity: proxies that have no certificate yet accept no calls",
+            )
+            .about(subject),
+        )
     };
     let mut found: Vec<Finding> = identities.filter_map(finding).collect();
     if found.is_empty() && has_any {

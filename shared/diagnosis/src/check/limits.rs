@@ -89,10 +89,7 @@ mod tests {
             "mesh-circuit-breaker-all-shop",
             json!({"maxConnections": 1_000_000, "maxRequests": 50}),
         );
-        assert_eq!(
-            offered(&breaker("mesh-circuit-breaker-all-shop", old.clone())),
-            Some(new.clone())
-        );
+        assert_eq!(offered(&breaker("mesh-circuit-breaker-all-shop", old.clone())), Some(new.clone()));
         assert_eq!(offered(&new), None);
         assert_eq!(offered(&breaker("own", old)), None);
     }

@@ -20,8 +20,10 @@ pub const REASONS: [(Reason, u64); 3] = [
 /// Runs the checks. Returns the name and the findings of each.
 pub(super) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 3] {
     let with = |reason: Reason| evidence.object_events.iter().filter(move |event| event.reason == reason.name());
-    let [missing, restored] = [Reason::WebhooksMissing, Reason::WebhooksRestored].map(|reason| Vec::from_iter(with(reason).map(EventBody::from)));
-    let lasts = |event: &&Event| evidence.mesh.as_ref().is_none_or(|mesh| *mesh == event.subject.mesh) && !has_connected_since(evidence, event);
+    let [missing, restored] =
+        [Reason::WebhooksMissing, Reason::WebhooksRestored].map(|reason| Vec::from_iter(with(reason).map(EventBody::from)));
+    let lasts =
+        |event: &&Event| evidence.mesh.as_ref().is_none_or(|mesh| *mesh == event.subject.mesh) && !has_connected_since(evidence, event);
     let refusals = Vec::from_iter(with(Reason::ProxyRefused).filter(lasts).map(EventBody::from));
     [
         ("webhooks", webhooks(&missing, &restored)),
@@ -34,7 +36,9 @@ fn has_connected_since(Evidence { catalog, .. }: &Evidence, event: &Event) -> bo
     let key = ResourceKey::new(Kind::Dataplane, &event.subject.mesh, &event.subject.name).ok();
     let insight = key.and_then(|key| health::insight_of(catalog, catalog.get(&key)?));
     let streams = insight.iter().flat_map(|insight| &insight.subscriptions);
-    let last = streams.filter_map(|stream| Timestamp::parse_rfc3339(stream.connect_time.as_deref()?)).max();
+    let last = streams
+        .filter_map(|stream| Timestamp::parse_rfc3339(stream.connect_time.as_deref()?))
+        .max();
     last.is_some_and(|connected| connected.0 / 1000 >= event.time.0 / 1000)
 }
 
@@ -45,9 +49,13 @@ pub fn webhooks(missing: &[EventBody], restored: &[EventBody]) -> Vec<Finding> {
         Finding::new(verdict, message, advice).about(Subject::zone(&event.subject.name))
     };
     let repair = "`helm upgrade` of the zone's chart creates the objects and the permissions";
-    let missing = missing.iter().map(|event| finding(event, Verdict::Failed, "within the last two minutes", repair));
+    let missing = missing
+        .iter()
+        .map(|event| finding(event, Verdict::Failed, "within the last two minutes", repair));
     let prevent = "Update the chart with `helm upgrade` or `kubectl apply`, which keep the webhooks";
-    let restored = restored.iter().map(|event| finding(event, Verdict::Warning, "within the last hour", prevent));
+    let restored = restored
+        .iter()
+        .map(|event| finding(event, Verdict::Warning, "within the last hour", prevent));
     missing.chain(restored).collect()
 }
 
@@ -58,10 +66,12 @@ pub fn clocks(events: &[EventBody]) -> Vec<Finding> {
         let (zone, message) = (&event.subject.name, &event.message);
         // A zone before 0.5 sends no details. Its messages name the clock before the word " is ".
         let machine = event.details.as_ref().map(|details| details.machine.as_str());
-        found.entry((zone, machine.or_else(|| message.split(" is ").next()))).or_insert_with(|| {
-            let message = format!("Zone {zone}, within the last five minutes: {message}");
-            Finding::new(Verdict::Warning, message, CLOCK_ADVICE).about(Subject::zone(zone))
-        });
+        found
+            .entry((zone, machine.or_else(|| message.split(" is ").next())))
+            .or_insert_with(|| {
+                let message = format!("Zone {zone}, within the last five minutes: {message}");
+                Finding::new(Verdict::Warning, message, CLOCK_ADVICE).about(Subject::zone(zone))
+            });
     }
     found.into_values().collect()
 }
@@ -96,7 +106,10 @@ mod tests {
 
     #[test]
     fn missing_webhooks_fail_and_restored_ones_warn() {
-        for (reason, verdict) in [(Reason::WebhooksMissing, Verdict::Failed), (Reason::WebhooksRestored, Verdict::Warning)] {
+        for (reason, verdict) in [
+            (Reason::WebhooksMissing, Verdict::Failed),
+            (Reason::WebhooksRestored, Verdict::Warning),
+        ] {
             let found = found(&Mesh::new(), reason, events::Subject::zone("east"));
             assert_eq!((found[0].verdict, &found[0].subject), (verdict, &Subject::zone("east")));
         }
@@ -105,9 +118,18 @@ mod tests {
     #[test]
     fn a_refusal_ends_when_its_proxy_connects() {
         let (mesh, name) = (Mesh::new(), "web-1-4794zvx24vxdvzb9");
-        let refused = || found(&mesh, Reason::ProxyRefused, events::Subject::named(Kind::Dataplane, "default", name));
+        let refused = || {
+            found(
+                &mesh,
+                Reason::ProxyRefused,
+                events::Subject::named(Kind::Dataplane, "default", name),
+            )
+        };
         mesh.proxy(name, labels("east", &[]), json!({"address": "192.0.2.7"}));
-        assert!(refused()[0].message.ends_with(": web-1 in east"), "an earlier connection ends nothing");
+        assert!(
+            refused()[0].message.ends_with(": web-1 in east"),
+            "an earlier connection ends nothing"
+        );
         let insight = json!({"subscriptions": [{"connectTime": NOW.rfc3339()}]});
         mesh.observe(Kind::DataplaneInsight, name, Labels::new(), insight);
         assert_eq!(refused(), []);

@@ -58,7 +58,13 @@ impl Report {
             let is_problem = |one: &&Check| one.finding.verdict > Verdict::Ok;
             passing.extend((!zone.of_mesh.iter().chain(&zone.own).any(|one| is_problem(&one))).then_some(&zone.zone));
             for one in zone.own.iter().filter(is_problem).chain(zone.of_mesh.iter().filter(is_worse)) {
-                let Finding { verdict, message, advice, subject, .. } = &one.finding;
+                let Finding {
+                    verdict,
+                    message,
+                    advice,
+                    subject,
+                    ..
+                } = &one.finding;
                 let key = (one.check.as_str(), *verdict, message, advice, one.code(), subject);
                 alike.entry(key).or_default().push(&zone.zone);
             }
@@ -188,7 +194,10 @@ mod tests {
         let unaware = check("connections", Verdict::Ok, "All are connected");
         assert_eq!(merged(unaware, east(), vec![]).1, ["In zone east: web is offline"]);
         let harmless = Finding::new(Verdict::Warning, "Calls still work", "").code(Code::ProxiesCutOff);
-        assert_eq!(merged(Check::all("connections", vec![harmless]).collect(), east(), vec![]).0, Verdict::Warning);
+        assert_eq!(
+            merged(Check::all("connections", vec![harmless]).collect(), east(), vec![]).0,
+            Verdict::Warning
+        );
         let full = || check("disk", Verdict::Failed, "The disk is full");
         let both = merged(full(), vec![zone("east", vec![], full())], vec![]).1;
         assert_eq!(both, ["The disk is full", "In zone east: The disk is full"], "these are two disks");

@@ -37,7 +37,11 @@ impl Workloads {
             if evidence.mesh.as_deref().is_some_and(|mesh| mesh != proxy.mesh()) {
                 continue;
             }
-            let key = (proxy.mesh().to_owned(), workload, proxy.label(labels::LISTENER_ZONE_INGRESS).is_some());
+            let key = (
+                proxy.mesh().to_owned(),
+                workload,
+                proxy.label(labels::LISTENER_ZONE_INGRESS).is_some(),
+            );
             proxies.entry(key).or_default().push(Named {
                 name: match proxy.zone().filter(|_| here.is_none()) {
                     Some(zone) => format!("{} in {zone}", proxy.display_name()),
@@ -67,7 +71,9 @@ impl Workloads {
             let advice = "Check the firewall and the network before the zone's port for proxies, by default 5678. Restart no proxy that \
                           runs: it keeps its last configuration, and would not get it back";
             let message = format!("No proxy of {zone} reaches its control plane. {effect}");
-            Finding::new(verdict, message, advice).code(Code::ProxiesCutOff).about(Subject::zone(zone))
+            Finding::new(verdict, message, advice)
+                .code(Code::ProxiesCutOff)
+                .about(Subject::zone(zone))
         })
     }
 
@@ -80,7 +86,9 @@ impl Workloads {
 
 /// Whether one of a workload's proxies is known to take calls.
 pub fn has_instance(proxies: &[Named]) -> bool {
-    proxies.iter().any(|proxy| matches!(proxy.health.state, State::Online | State::Degraded | State::Behind))
+    proxies
+        .iter()
+        .any(|proxy| matches!(proxy.health.state, State::Online | State::Degraded | State::Behind))
 }
 
 /// Returns one finding for each kind of fault of these proxies, which are grouped by workload.
@@ -92,7 +100,12 @@ pub fn connections<'a>(workloads: impl IntoIterator<Item = &'a [Named]>) -> Vec<
         for proxy in proxies {
             idle += usize::from(proxy.health.state == State::Idle);
             let fault = match proxy.health.state {
-                State::Offline if has_others => (Code::InstanceOffline, Verdict::Warning, "are offline, but their workloads have others", OFFLINE_ADVICE),
+                State::Offline if has_others => (
+                    Code::InstanceOffline,
+                    Verdict::Warning,
+                    "are offline, but their workloads have others",
+                    OFFLINE_ADVICE,
+                ),
                 State::Offline => (Code::ProxiesOffline, Verdict::Failed, "are offline", OFFLINE_ADVICE),
                 State::Behind => (
                     Code::ProxiesBehind,
@@ -108,7 +121,12 @@ pub fn connections<'a>(workloads: impl IntoIterator<Item = &'a [Named]>) -> Vec<
         }
     }
     let mut found = Vec::from_iter(faults.into_iter().map(|((code, verdict, what, advice), names)| {
-        Finding::new(verdict, format!("{} of {all} proxies {what}: {}", names.len(), listed(&names)), advice).code(code)
+        Finding::new(
+            verdict,
+            format!("{} of {all} proxies {what}: {}", names.len(), listed(&names)),
+            advice,
+        )
+        .code(code)
     }));
     if found.is_empty() && all > 0 {
         found.push(Finding::ok(match idle {

@@ -23,7 +23,10 @@ pub(super) fn written(policy: &Value) -> Value {
     let mut own = policy["labels"].as_object().cloned().unwrap_or_default();
     own.retain(|name, _| !labels::table::is_computed(name));
     let fields = ["type", "mesh", "name", "spec"].map(|field| (field, policy[field].clone()));
-    fields.into_iter().chain((!own.is_empty()).then_some(("labels", Value::Object(own)))).collect()
+    fields
+        .into_iter()
+        .chain((!own.is_empty()).then_some(("labels", Value::Object(own))))
+        .collect()
 }
 
 /// Returns a warning for each mesh that has the old default policy, with the command that updates the policy.

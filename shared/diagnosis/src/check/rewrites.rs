@@ -138,7 +138,8 @@ fn finding(resource: &Resource, writes: usize, evidence: &Evidence) -> Finding {
         Verdict::Warning,
         format!("{title} is rewritten all the time: {writes} times in the last minute. This pushes older revisions out of the history"),
         "`ursactl history` shows who writes it. Stop one of the writers that undo each other's changes",
-    ).about(crate::Subject::of(resource))
+    )
+    .about(crate::Subject::of(resource))
 }
 
 #[cfg(test)]

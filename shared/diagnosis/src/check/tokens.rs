@@ -76,7 +76,8 @@ pub fn findings(tokens: &[TokenInfo], now: i64) -> Vec<Finding> {
                     .to_owned(),
             ),
         };
-        expiry(&what, token.expires_at.saturating_sub(now), notice(token), &advice).about(Subject::named("Token", &token.id).in_mesh(&token.mesh))
+        expiry(&what, token.expires_at.saturating_sub(now), notice(token), &advice)
+            .about(Subject::named("Token", &token.id).in_mesh(&token.mesh))
     };
     tokens.iter().map(finding).filter(|finding| finding.verdict > Verdict::Ok).collect()
 }
@@ -91,7 +92,8 @@ pub fn leaked_key(kind: Kind, mesh: &str) -> Finding {
         Verdict::Failed,
         format!("A leaked key of {kind} tokens{place} is still accepted, and no such token is renewed"),
         format!("Issue new tokens, and run `ursactl token rotate-key {kind}{flag} --finish`"),
-    ).about(Subject::named("SigningKey", &kind.to_string()).in_mesh(mesh))
+    )
+    .about(Subject::named("SigningKey", &kind.to_string()).in_mesh(mesh))
 }
 
 #[cfg(test)]

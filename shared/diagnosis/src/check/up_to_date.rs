@@ -26,7 +26,10 @@ pub(super) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 3] {
         distances.extend(insight.ursa_round_trip_ms.filter(|_| insight.is_online()).zip(Some(zone.name())));
         older.extend((insight.release() < Some(Release::V0_5)).then_some(zone.name()));
         // A disconnected zone counts with its last version, because the global control plane may be newer.
-        let last = insight.subscriptions.into_iter().max_by_key(|stream| stream.disconnect_time.is_none());
+        let last = insight
+            .subscriptions
+            .into_iter()
+            .max_by_key(|stream| stream.disconnect_time.is_none());
         of_zones.extend(last.and_then(|stream| Some((zone.name(), stream.version?.kuma_cp?.version))));
     }
     let open_stream = |proxy: &Resource| {
@@ -44,7 +47,11 @@ pub(super) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 3] {
         let wanted = wanted.map_or(env!("CARGO_PKG_VERSION"), String::as_str);
         (proxy.display_name(), own.map(|own| own.version).unwrap_or_default(), wanted)
     });
-    [("versions", versions(of_proxies)), ("zone-round-trips", round_trips(distances)), ("configuration", Vec::from_iter(refused))]
+    [
+        ("versions", versions(of_proxies)),
+        ("zone-round-trips", round_trips(distances)),
+        ("configuration", Vec::from_iter(refused)),
+    ]
 }
 
 /// Names the farthest zone. `zones` has the round trip in milliseconds, and the name, of each.
@@ -77,7 +84,11 @@ pub fn versions<'a>(proxies: impl ExactSizeIterator<Item = (&'a str, String, &'a
 pub fn refusing(in_effect: &InEffect, mesh: Option<&str>) -> Vec<Finding> {
     let lagging = in_effect.zones.iter().flat_map(|zone| &zone.lagging);
     let refusing = lagging.filter(|proxy| proxy.cause == LagCause::Refused && proxy.seconds <= BEHIND_AFTER.as_secs());
-    let names = listed(refusing.filter(|proxy| mesh.is_none_or(|mesh| mesh == proxy.mesh)).map(|proxy| &proxy.name));
+    let names = listed(
+        refusing
+            .filter(|proxy| mesh.is_none_or(|mesh| mesh == proxy.mesh))
+            .map(|proxy| &proxy.name),
+    );
     let message = format!("The Envoys of {names} refuse a part of their configuration");
     Vec::from_iter((!names.is_empty()).then(|| Finding::new(Verdict::Failed, message, REFUSAL_ADVICE)))
 }

@@ -61,7 +61,14 @@ pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
     for key in &secrets {
         meshes.entry(key.mesh()).or_default().push(key.label(PRIVATE_KEY));
     }
-    meshes.iter().flat_map(|(mesh, keys)| of_mesh(mesh, keys, &older).into_iter().map(|one| one.about(crate::Subject::mesh(mesh)))).collect()
+    meshes
+        .iter()
+        .flat_map(|(mesh, keys)| {
+            of_mesh(mesh, keys, &older)
+                .into_iter()
+                .map(|one| one.about(crate::Subject::mesh(mesh)))
+        })
+        .collect()
 }
 
 /// Checks one mesh. `keys` has the label `ursa.io/private-key` of each of its keys, oldest first.

@@ -127,7 +127,9 @@ pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 4] {
                 .flat_map(|itself| titled(itself, &survey)),
         );
         plain.extend(of_kind(Kind::MeshTLS));
-        let of_mesh = identities::idle_permissions(&survey).into_iter().chain(plain_text::without_identity(&survey));
+        let of_mesh = identities::idle_permissions(&survey)
+            .into_iter()
+            .chain(plain_text::without_identity(&survey));
         plain.extend(of_mesh.map(|finding| finding.about(Subject::mesh(mesh))));
         ids.extend(of_kind(Kind::MeshIdentity));
         for stored in effect::OF_HTTP.into_iter().flat_map(|kind| survey.list(kind)) {

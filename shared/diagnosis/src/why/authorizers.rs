@@ -70,7 +70,7 @@ pub(crate) fn void_checks(evidence: &Evidence) -> Vec<crate::Finding> {
             let mut distinct = online.filter(|proxy| workloads.insert(crate::evidence::caller(proxy)));
             found.extend(distinct.find_map(|proxy| {
                 let authorizer = Authorizer::new(&check, &survey, state.zone(&proxy))?;
-                let subject = crate::Subject::named(Kind::Workload.name(), proxy.workload()).in_mesh(mesh);
+                let subject = crate::Subject::named(Kind::Workload.name(), proxy.reported_workload()).in_mesh(mesh);
                 let caller = Arc::new(Parsed::parse(proxy).ok()?);
                 let call = Call {
                     state: &state,
