@@ -16,11 +16,11 @@ use ursa_policy::{Matched, Parsed, callers};
 use ursa_zone_world::phase;
 
 use super::{
-    Builder, CONNECT_TIMEOUT, endpoints,
+    Builder, CONNECT_TIMEOUT, encode, endpoints,
     guard::{self, Entrance},
     names,
     plan::{
-        Cluster, Listener, RouteConfig, Socket, Target,
+        Cluster, Extension, Listener, RouteConfig, Socket, Target,
         cluster::{Leg, Members, UpstreamHttp},
         listener::{Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy},
         permission::Permissions,
@@ -32,6 +32,8 @@ use super::{
 };
 use crate::plan::protocol::HttpProtocol;
 
+/// Matches each SNI by which a zone's ingress passes a connection on to a sidecar. Envoy stores an SNI in lower case.
+const MESH_SNI: &str = r"(\C*\.)?sni\.mz?svc\.\C*";
 /// Kuma's header with the caller's labels. It is removed before a request reaches the application.
 pub(super) const TAGS_HEADER: &str = "x-kuma-tags";
 
@@ -212,7 +214,11 @@ fn chains(chain: FilterChain, is_open: bool) -> Vec<FilterChain> {
             http.deny_by_default = false;
             http.remember_caller = false;
         }
-        Handler::Tcp(tcp) => tcp.permissions = None,
+        Handler::Tcp(tcp) => {
+            tcp.permissions = None;
+            // The zone's ingress checks no certificate, so anybody who reaches it could come here. An HTTP port refuses TLS anyway.
+            others.filters.push(Extension::new("envoy.filters.network.rbac", MESH_SNI, |regex| encode::refuse_server_names(regex)));
+        }
     }
     let of_mesh = FilterChain { of_mesh: true, ..chain };
     vec![of_mesh, others]

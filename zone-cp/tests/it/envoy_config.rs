@@ -226,6 +226,8 @@ pub(crate) struct OneZone {
     /// Address of the frontend's outbound to the backend's HTTP port. `tcp` is the outbound to the TCP port.
     pub(crate) http: String,
     pub(crate) tcp: String,
+    /// The port of the backend's TCP inbound.
+    pub(crate) sql: u16,
     proxies: Vec<&'static str>,
 }
 
@@ -277,6 +279,7 @@ impl OneZone {
             backend,
             http,
             tcp,
+ sql,
             proxies: vec!["frontend-1", "backend-1"],
         };
         out.push().await;

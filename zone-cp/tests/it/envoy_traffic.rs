@@ -118,16 +118,21 @@ async fn a_hash_keeps_each_user_at_one_instance() {
 
 /// Returns the handshake error for a client that speaks only TLS 1.2, trusts no CA and has no certificate.
 async fn refusal_in_tls_1_2(address: &str) -> Error {
+    handshake_error(address, "backend.test").await.expect("the server answers")
+}
+
+/// Begins TLS 1.2 without ALPN. Returns `None` if the server closes the connection without an answer.
+async fn handshake_error(address: &str, sni: &'static str) -> Option<Error> {
     let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_protocol_versions(&[&TLS12])
         .unwrap()
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth();
     let stream = TcpStream::connect(address).await.unwrap();
-    let connecting = TlsConnector::from(Arc::new(config)).connect("backend.test".try_into().unwrap(), stream);
+    let connecting = TlsConnector::from(Arc::new(config)).connect(sni.try_into().unwrap(), stream);
     let error = connecting.await.unwrap_err();
     let reason = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
-    reason.cloned().unwrap_or_else(|| panic!("{error}"))
+    reason.cloned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -166,5 +171,12 @@ async fn tls_1_2_and_plain_calls_are_refused_until_a_policy_allows_them() {
         answer.body.contains(&spiffe_id("east", "frontend")),
         "it is still known who calls: {answer:?}"
     );
+    // The application's own TLS passes, and gets its echo. With a name that the zone's ingress forwards, it does not.
+    let sql = format!("{}:{}", it.a.backend_east, it.sql);
+    let is_echo = async || handshake_error(&sql, "backend.test").await.is_some_and(|error| !matches!(error, Error::InvalidCertificate(_)));
+    ursa_test_kit::wait::until("the TCP port is open", is_echo).await;
+    for sni in ["sni.msvc.default.east.backend.sql", "a1.SNI.mzsvc.default.backend.sql.east.via"] {
+        assert_eq!(handshake_error(&sql, sni).await, None, "{sni}");
+    }
     no_complaints([it.frontend, it.backend]).await;
 }

@@ -50,7 +50,7 @@ pub(super) use apart::CONNECTION_LIMIT;
 pub(super) use caller::CALLER_ID;
 pub(super) use common::{boolean, duration, fraction, inline_text, regex, sds, text, uint};
 pub(super) use names::add_documents;
-pub(super) use rbac::{denials, request_check};
+pub(super) use rbac::{denials, refuse_server_names, request_check};
 pub(super) use request_patterns::UNCLEAR_PATH;
 pub(super) use route::{header_options, matcher as route_matcher};
 

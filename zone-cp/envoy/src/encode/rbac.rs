@@ -69,6 +69,23 @@ pub(super) fn network(permissions: &Permissions, stat_prefix: &str) -> Any {
     })
 }
 
+/// Builds the network filter that closes a connection whose SNI matches `regex`, before the application gets a byte.
+pub(crate) fn refuse_server_names(regex: &str) -> Any {
+    let pattern = MatchPattern::SafeRegex(RegexMatcher {
+        regex: regex.to_owned(),
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
+    });
+    let refused = FieldMatcher {
+        predicate: Some(single("envoy.matching.inputs.server_name", pack_any(ServerNameInput {}), pattern)),
+        on_match: Some(action("mesh_sni", Verdict::Deny)),
+    };
+    pack_any(NetworkRbac {
+        matcher: Some(matcher(vec![refused], Verdict::Allow)),
+        stat_prefix: "mesh_sni.".into(),
+        ..NetworkRbac::default()
+    })
+}
+
 /// Builds the RBAC filter for callers without an identity. It applies the denials, and lets every other request pass.
 pub(crate) fn denials(permissions: &Permissions) -> Any {
     pack_any(HttpRbac {
