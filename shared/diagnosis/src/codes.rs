@@ -84,6 +84,7 @@ codes! {
     Guards "guards" Failures, "A policy protects less than it says, or refuses everybody";
     Authorization "authorization" Failures, "An authorization service refuses the proxy, so `failOpen` lets all pass";
     PlainText "plain-text" Failures, "Calls without mutual TLS get past permissions";
+    NamespaceUnlocked "namespace-unlocked" Never(ADVICE), "A namespace lets all callers in, between `ursactl add` and `ursactl lock`";
     SpiffeIds "spiffe-ids" Never(ADVICE), "Several workloads share an identity";
     NoEffect "no-effect" Never(ADVICE), "A policy needs HTTP at a TCP port, or a guard selects no proxy";
     ReachableBackends "reachable-backends" Never(ADVICE), "A reachable backend matches no service";

@@ -10,6 +10,7 @@ use serde_json::Value;
 use ursa_model::{
     Kind,
     kind::dataplane::{Inbound, Networking},
+labels::{K8S_NAMESPACE, ZONE},
 };
 use ursa_policy::Policy;
 
@@ -18,7 +19,7 @@ use super::{
     ports::Port,
     survey::{Proxy, Survey, rank},
 };
-use crate::{Finding, Verdict, hidden_zones, listed};
+use crate::{Code, Subject, suggest::{FOR_OUTSIDE, UNLOCKED}, Finding, Verdict, hidden_zones, listed};
 
 const TRUSTS_LOOPBACK: &str = "Some applications trust local callers, such as Redis without a password: make sure that yours do not";
 
@@ -71,8 +72,21 @@ pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
             ));
         }
     }
+    let spec = policy.resource.spec.value();
+    let [zone, namespace] = [ZONE, K8S_NAMESPACE].map(|label| spec["targetRef"]["labels"][label].as_str());
+    let remedy = match (policy.resource.label(UNLOCKED), namespace) {
+        (Some(FOR_OUTSIDE), Some(namespace)) => format!("Run `ursactl lock {namespace} --strict`"),
+        (Some(_), Some(namespace)) => {
+            let message = format!("spec.rules lets everybody in: {namespace} is not locked in {}", zone.unwrap_or("any zone"));
+            let advice = format!("Run `ursactl lock {namespace}` when its callers have called. {TRUSTS_LOOPBACK}");
+            let finding = Finding::new(Verdict::Warning, message, advice).code(Code::NamespaceUnlocked);
+            found.push(finding.about(Subject::of(&policy.resource)));
+            return found;
+        }
+        _ => "Delete the MeshTLS".to_owned(),
+    };
     found.extend(look_local(&open, survey).map(|effect| {
-        let advice = format!("{TRUSTS_LOOPBACK}. Delete the MeshTLS when all callers have a proxy");
+        let advice = format!("{TRUSTS_LOOPBACK}. {remedy} when all callers have a proxy");
         Finding::new(
             Verdict::Warning,
             format!("spec.rules sets the mode Permissive, so {effect}"),

@@ -528,3 +528,14 @@ fn a_route_that_matches_the_header_of_a_claim_is_told() {
     one(&checked(&mesh, "guards"), &told);
     one(&write(&mut mesh, Kind::MeshHTTPRoute, "r", Labels::new(), route), &told);
 }
+
+#[test]
+fn check_warns_until_a_namespace_is_locked() {
+    let mut mesh = mesh(&[]);
+    let target = json!({"kind": "Dataplane", "labels": {K8S_NAMESPACE: "shop", "kuma.io/zone": "east"}});
+    let spec = json!({"targetRef": target, "rules": [{"default": {"mode": "Permissive"}}]});
+    mesh.store(Kind::MeshTLS, "open", plain(&[("ursa.io/unlocked", "recording")]), spec.clone());
+    one(&checked(&mesh, "plain-text"), &["Warning", "shop is not locked in east", "`ursactl lock shop`"]);
+    mesh.store(Kind::MeshTLS, "open", plain(&[("ursa.io/unlocked", "outside")]), spec);
+    none(&checked(&mesh, "plain-text"));
+}

@@ -21,6 +21,10 @@ pub use permissions::permissions;
 pub use reachable::reachable_backends;
 pub use timeouts::timeouts;
 
+/// The label of the policies that let all callers in until `ursactl lock` removes them. Its value says why they exist.
+pub const UNLOCKED: &str = "ursa.io/unlocked";
+/// The value of [`UNLOCKED`] for a port that stays open for callers without a sidecar.
+pub(crate) const FOR_OUTSIDE: &str = "outside";
 /// Maximum length of a suggested policy's name. The name becomes a label value, which Kubernetes limits to this length.
 const MAX_NAME: usize = 63;
 
@@ -31,6 +35,9 @@ pub struct Suggestions {
     pub skipped: Vec<String>,
     /// The allow entries in existing permissions that matched no observed call. Set only for permission suggestions.
     pub unused: Vec<Unused>,
+    /// A `Permissive` MeshTLS for each port that has callers without a sidecar. Set only for permission suggestions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outside: Option<Vec<Suggestion>>,
 }
 
 /// The response of `GET /meshes/MESH/_suggestions/…`.
@@ -81,7 +88,8 @@ fn policy(state: &MeshState<'_>, kind: Kind, about: &Callee, spec: Value) -> Val
         name,
         port,
     } = about;
-    let parts = ["seen", name, port, namespace, zone].into_iter().filter(|part| !part.is_empty());
+    let prefix = if kind == Kind::MeshTLS { FOR_OUTSIDE } else { "seen" };
+    let parts = [prefix, name, port, namespace, zone].into_iter().filter(|part| !part.is_empty());
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let mut readable: String = parts.collect::<Vec<_>>().join("-").chars().map(plain).collect();
     // Append a hash to make the name unique. The readable part can be ambiguous, because names may contain hyphens.

@@ -23,7 +23,7 @@ use ursa_model::{
 use ursa_policy::{Backend, Matched, Parsed, select::is_shadow};
 use ursa_traffic::{Callee, ledger::Flow};
 
-use super::{Suggestion, Suggestions, Unused, called, callee, policy};
+use super::{FOR_OUTSIDE, UNLOCKED, Suggestion, Suggestions, Unused, called, callee, policy};
 use crate::{
     connected::Connections,
     inspect::{selected, serves_port},
@@ -44,6 +44,8 @@ struct EnforcementPoint {
     /// The observed calls, keyed by the caller's SPIFFE ID and the requested SNI. Each value is the number of calls and the names of the
     /// calling workloads.
     callers: BTreeMap<(String, String), (u64, BTreeSet<String>)>,
+    /// The number of calls without a sidecar. It is zero if such a caller only keeps a connection open.
+    outside: Option<u64>,
 }
 
 /// The enforcement points of a mesh that have received calls.
@@ -74,10 +76,7 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
                 skipped.insert(format!("zone {} has too many edges: some calls are not known by name", from.zone))
             }
             None => skipped.insert(format!("{to} does not exist any more")),
-            Some(_) if flow.identities.is_empty() && from.is_outside() => {
-                skipped.insert(format!("callers without a sidecar call {to}, so that port must stay Permissive"))
-            }
-            Some(_) if flow.identities.is_empty() => skipped.insert(format!("{from} in {} calls {to} without an identity", from.zone)),
+            Some(_) if flow.identities.is_empty() && !from.is_outside() => skipped.insert(format!("{from} in {} calls {to} without an identity", from.zone)),
             Some(backend) => {
                 entrances.add(&backend, flow);
                 continue;
@@ -86,6 +85,7 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
     }
     let mut found = Suggestions {
         unused: unused(state, &entrances.found),
+        outside: Some(entrances.found.iter().filter_map(|(port, entrance)| entrance.keep_open(state, port)).collect()),
         ..Suggestions::default()
     };
     for (port, entrance) in &entrances.found {
@@ -122,6 +122,9 @@ impl Entrances<'_> {
         let asks_for = sni(backend.destination.resource(), &backend.port.section()).unwrap_or_default();
         for port in ports {
             let Some(entrance) = self.found.get_mut(&port) else { continue };
+            if flow.identities.is_empty() {
+                entrance.outside = Some(entrance.outside.unwrap_or(0).saturating_add(flow.counts.calls()));
+            }
             for id in &flow.identities {
                 let (calls, workloads) = entrance.callers.entry((id.clone(), asks_for.clone())).or_default();
                 *calls = calls.saturating_add(flow.counts.calls());
@@ -152,6 +155,7 @@ impl Entrances<'_> {
                 .collect(),
             is_egress: false,
             callers: BTreeMap::new(),
+outside: None,
         }
     }
 
@@ -171,13 +175,33 @@ impl Entrances<'_> {
             proxies: self.egresses.iter().filter_map(with_listener).collect(),
             is_egress: true,
             callers: BTreeMap::new(),
+outside: None,
         }
     }
 }
 
 impl EnforcementPoint {
+    /// Returns the `targetRef` of this enforcement point, or `None` if it has no proxy.
+    fn target(&self) -> Option<Value> {
+        let (_, section) = self.proxies.first()?;
+        let mut target = json!({"kind": "Dataplane", "labels": self.labels});
+        if self.proxies.iter().all(|(_, other)| other == section) {
+            target["sectionName"] = json!(section);
+        }
+        Some(target)
+    }
+
+    /// Suggests the MeshTLS that this port needs, if it has callers without a sidecar.
+    fn keep_open(&self, state: &MeshState<'_>, port: &Callee) -> Option<Suggestion> {
+        let notes = vec![format!("{port}: {} calls from callers without a sidecar", self.outside?)];
+        let spec = json!({"targetRef": self.target()?, "rules": [{"default": {"mode": "Permissive"}}]});
+        let mut resource = policy(state, Kind::MeshTLS, port, spec);
+        resource["labels"][UNLOCKED] = json!(FOR_OUTSIDE);
+        Some(Suggestion { resource, notes })
+    }
+
     fn suggest(&self, state: &MeshState<'_>, port: &Callee, skipped: &mut BTreeSet<String>) -> Option<Suggestion> {
-        let Some((_, section)) = self.proxies.first() else {
+        let Some(target) = self.target() else {
             skipped.insert(match state.knows_proxies_of(&port.zone) {
                 true => format!("{port} has no proxy now: start one, and ask again"),
                 false => format!("{port} is in another zone: ask the global control plane"),
@@ -204,10 +228,6 @@ impl EnforcementPoint {
             }
             allowed.insert(id, caller);
             notes.push(format!("{port}: {calls} calls from {workloads}"));
-        }
-        let mut target = json!({"kind": "Dataplane", "labels": self.labels});
-        if self.proxies.iter().all(|(_, other)| other == section) {
-            target["sectionName"] = json!(section);
         }
         let allowed: Vec<Value> = allowed.into_values().collect();
         let rules: Vec<Value> = allowed

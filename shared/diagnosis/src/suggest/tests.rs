@@ -227,3 +227,13 @@ fn a_workload_does_not_get_the_outside_hosts_of_another() {
     assert_eq!(specs(&found)[0]["default"]["appendMatch"], own);
     assert!(found.skipped[0].contains("b.example.com"), "{:?}", found.skipped);
 }
+
+#[test]
+fn a_caller_without_a_sidecar_gets_no_permission_and_keeps_only_its_port_open() {
+    let flows = [flow("outside", backend("east"), 0), flow(FRONTEND, backend("west"), 7)];
+    let found = suggested(&Mesh::new(), permissions, &flows);
+    assert!(found.items.len() == 1 && found.skipped.is_empty(), "{found:#?}");
+    let open = Vec::from_iter(found.outside.iter().flatten().map(|port| &port.resource["spec"]["targetRef"]));
+    let labels = json!({"kuma.io/workload": "backend", "kuma.io/zone": "east"});
+    assert_eq!(open, [&json!({"kind": "Dataplane", "labels": labels, "sectionName": "http"})]);
+}
