@@ -30,3 +30,7 @@ pub(crate) mod upgrade;
 pub(crate) mod watch;
 pub(crate) mod why;
 pub(crate) mod zones;
+pub(crate) mod add;
+pub(crate) mod install;
+pub(crate) mod lock;
+pub(crate) mod uninstall;

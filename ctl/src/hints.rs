@@ -2,7 +2,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Commands of other tools, each with a hint about its equivalent.
-const HINTS: [(&[&str], &str); 13] = [
+const HINTS: [(&[&str], &str); 12] = [
     (
         &["logs", "log"],
         "the log of a proxy is where it runs: `journalctl` or `kubectl logs`. `ursactl events proxy NAME` says what the control plane knows, \
@@ -42,10 +42,6 @@ const HINTS: [(&[&str], &str); 13] = [
         "ursactl talks only to control planes; `ursactl why CALLER SERVICE` says whether a call works",
     ),
     (&["cluster-info"], "`ursactl cluster status` shows the nodes of the control plane"),
-    (
-        &["install", "uninstall"],
-        "on a virtual machine `ursactl vm install`; in a Kubernetes cluster use Helm",
-    ),
     (&["export"], "`ursactl get TYPE -o yaml` writes what `apply` takes"),
 ];
 

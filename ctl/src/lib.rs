@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 mod access;
+mod clusters;
 mod commands;
 mod completion;
 mod difference;
@@ -35,7 +36,7 @@ mod wait;
 
 use access::{Access, InMesh};
 use commands::{
-    alarms, allow, apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout,
+    add, install, lock, uninstall, alarms, allow, apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout,
     suggest, support_bundle, tap, token, top, traffic, upgrade, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
@@ -45,7 +46,7 @@ use ursa_runtime::version;
 /// Manage Ursa's control planes.
 #[derive(Parser)]
 #[command(name = "ursactl", version = version::TEXT, arg_required_else_help = true, disable_help_subcommand = true)]
-#[command(after_help = "Begin with `ursactl login HOST:PORT --ca-file FILE --token-file FILE`.")]
+#[command(after_help = "Begin with `ursactl install KUBECTL-CONTEXT`, or with `ursactl login HOST:PORT --ca-file FILE --token-file FILE`.")]
 pub struct Cli {
     #[command(flatten)]
     early: Early,
@@ -84,6 +85,14 @@ pub enum Command {
     Edit(edit::Edit),
     /// Delete resources
     Delete(delete::Delete),
+    /// Make one mesh of Kubernetes clusters, and log in to it
+    Install(install::Install),
+    /// Take the sidecars out of all Pods, and remove Ursa from clusters
+    Uninstall(uninstall::Uninstall),
+    /// Give the Pods of namespaces their sidecars; all callers pass until `lock`
+    Add(add::Add),
+    /// Let only the callers that were seen or allowed call a namespace
+    Lock(lock::Lock),
     /// Let a caller call a service, and wait until that is in effect
     Allow(allow::Allow),
     /// Forbid a caller to call a service, whatever else allows it, and wait until that is in effect everywhere
@@ -196,6 +205,8 @@ impl Command {
             | Self::Diff(apply::Diff { place, .. })
             | Self::Edit(edit::Edit { place, .. })
             | Self::Delete(delete::Delete { place, .. })
+            | Self::Add(add::Add { place, .. })
+| Self::Lock(lock::Lock { place, .. })
             | Self::Allow(allow::Allow { place, .. })
             | Self::Deny(allow::Deny {
                 calls: allow::Allow { place, .. },
@@ -246,6 +257,10 @@ impl Command {
                 access::fill(context.config(), early.config, "URSACTL_CONFIG");
                 return self;
             }
+            Self::Install(install::Install { config, .. }) | Self::Uninstall(uninstall::Uninstall { config, .. }) => {
+                access::fill(config, early.config, "URSACTL_CONFIG");
+                return self;
+            }
             _ => return self,
         };
         access.take_early(early);
@@ -277,6 +292,7 @@ pub fn run(cli: Cli) -> ExitCode {
     } = &cli.early;
     let names_a_place = context.is_some() || mesh.is_some() || address.is_some();
     let done = match cli.command.with(cli.early) {
+        Command::Install(_) | Command::Uninstall(_) if names_a_place => Err(Error::usage("name the clusters after the command, and no flags before it")),
         Command::Run(_) if names_a_place => Err(Error::usage("`run` works only in the demo's mesh: leave out the flags before it")),
         Command::Vm(command) => return ursa_installer::run(command, check::problems),
         command => dispatch(&command),
@@ -301,6 +317,10 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Diff(diff) => diff.run(),
         Command::Edit(edit) => edit.run(),
         Command::Delete(delete) => delete.run(),
+Command::Install(install) => install.run(),
+Command::Uninstall(uninstall) => uninstall.run(),
+Command::Add(add) => add.run(),
+Command::Lock(lock) => lock.run(),
         Command::Allow(allow) => allow.run(),
         Command::Deny(deny) => deny.run(),
         Command::Rollout(rollout) => rollout.run(),

@@ -17,6 +17,7 @@ use ursa_runtime::tls;
 
 use crate::contexts::Context;
 use crate::error::{Error, Exit, Result};
+use crate::forward::ClusterPort;
 
 mod follow;
 mod refusal;
@@ -54,6 +55,7 @@ pub struct Answer {
 pub struct Client {
     runtime: Runtime,
     addresses: Vec<String>,
+    forward: Option<ClusterPort>,
     tls: Arc<ClientConfig>,
     token: String,
     /// The connection, kept for the next request.
@@ -104,7 +106,8 @@ impl Client {
         Ok(Self {
             runtime: runtime()?,
             addresses: context.addresses.clone(),
-            tls: tls_config(context)?,
+            forward: context.forward.clone(),
+tls: tls_config(context)?,
             token: context.token.clone(),
             open: None,
             patience: RESPONSE_TIMEOUT,
@@ -119,7 +122,8 @@ impl Client {
         Ok(Self {
             runtime: runtime()?,
             addresses: self.addresses.clone(),
-            tls: self.tls.clone(),
+            forward: self.forward.clone(),
+tls: self.tls.clone(),
             token: self.token.clone(),
             open: None,
             patience: self.patience,
@@ -320,8 +324,16 @@ impl Client {
         } else {
             CONNECT
         };
-        let opening = Connection::open(self.address(), self.tls.clone(), limit.min(self.patience));
-        Ok(self.runtime.block_on(opening)?)
+        let local = self.forward.as_ref().map(ClusterPort::local_address).transpose().map_err(AttemptError::Retry)?;
+        let opening = Connection::open(local.as_deref().unwrap_or(self.address()), self.tls.clone(), limit.min(self.patience));
+        match (self.runtime.block_on(opening), &self.forward) {
+            // kubectl accepts a connection before it finds that its Pod is gone.
+            (Err(error), Some(forward)) if !matches!(error, ursa_client::Error::Certificate(_)) => {
+                forward.reset();
+                Err(AttemptError::Retry(Error::new(Exit::Unreachable, format!("through kubectl's context {}: {error}", forward.context))))
+            }
+            (opened, _) => Ok(opened?),
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The saved control planes, in `~/.config/ursa/config.yaml` (mode 0600, because it holds tokens). The contexts of kumactl are available too,
 //! read-only.
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -7,6 +8,7 @@ use serde_json::Value;
 use ursa_runtime::{document, fs, text};
 
 use crate::error::{Error, Result};
+use crate::forward::ClusterPort;
 
 /// Maximum size of the configuration file. Each context needs a few KiB for its CA and token.
 const MAX_FILE: u64 = 4 * 1024 * 1024;
@@ -27,6 +29,12 @@ pub struct Context {
     /// The default mesh.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mesh: String,
+    /// The port in a cluster to which kubectl forwards all connections. `addresses` then only has the name in the certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forward: Option<ClusterPort>,
+    /// The context of kubectl for each zone that `ursactl install` has installed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub clusters: BTreeMap<String, String>,
     /// Whether the context comes from kumactl's configuration.
     #[serde(skip)]
     pub foreign: bool,
@@ -194,6 +202,7 @@ fn kumactl(path: &Path) -> (Vec<Context>, String) {
             token: text(server, "/authConf/token"),
             mesh: text(&context, "/defaults/mesh"),
             foreign: true,
+..Context::default()
         })
     });
     (contexts.collect(), text(&file, "/currentContext"))

@@ -6,5 +6,6 @@ mod addresses;
 pub mod client;
 pub mod contexts;
 pub mod error;
+pub mod forward;
 
 pub use addresses::addresses;

@@ -6,12 +6,14 @@ use ursa_ctl_client::contexts::{Context, Contexts};
 use ursa_ctl_client::error::{Error, Exit, Result};
 
 use crate::access::Access;
+use crate::clusters::{kubectl, login};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, secret, width};
 
 #[derive(Args, Clone, Debug)]
 pub struct Login {
-    /// Address of the REST API; list several nodes with commas, so that ursactl can fail over
+    /// Address of the REST API; list several nodes with commas, so that ursactl can fail over. Or the context of kubectl whose cluster has
+    /// the global control plane
     #[arg(value_name = "HOST:PORT", conflicts_with = "address")]
     server: Option<String>,
     /// Name of the context [default: the host name]
@@ -90,8 +92,41 @@ impl Named {
 
 impl Login {
     pub fn run(&self) -> Result<()> {
+        if self.name.as_ref().is_some_and(|name| name.trim().is_empty()) {
+            return Err(Error::usage("--name is empty"));
+        }
         let server = self.server.clone().or_else(|| self.access.address.clone());
-        let server = server.ok_or_else(|| Error::usage("name the control plane: `ursactl login HOST:PORT`"))?;
+        let server = server.ok_or_else(|| Error::usage("name the control plane: `ursactl login HOST:PORT`, or a context of kubectl"))?;
+        // A CA belongs to an address. Without kubectl, the word is a host name.
+        let clusters = match self.server.is_some() && self.access.ca_file.is_none() {
+            true => kubectl::contexts().unwrap_or_default(),
+            false => Vec::new(),
+        };
+        let has_token = self.access.token_file.is_some() || self.auth_conf.is_some() || std::env::var_os("URSACTL_TOKEN").is_some();
+        if clusters.contains(&server) && !has_token {
+            return self.to_cluster(&server).or_else(|error| match server.contains('.') {
+                true => self.to_address(server.clone()).map_err(|_| error),
+                false => Err(error),
+            });
+        }
+        let near = ursa_model::read::nearest(&server, &Vec::from_iter(clusters.iter().map(String::as_str))).map(str::to_owned);
+        self.to_address(server).map_err(|error| match near {
+            Some(near) => Error::new(error.exit(), format!("{error}; did you mean kubectl's context {near:?}, which takes no token?")),
+            None => error,
+        })
+    }
+
+    fn to_cluster(&self, cluster: &str) -> Result<()> {
+        let mut context = login::context_of(&kubectl::Cluster::named(cluster)?)?;
+        context.mesh = self.mesh.clone().unwrap_or_default();
+        context.name = self.name.clone().unwrap_or(context.name);
+        let who = check(&context)?;
+        let name = login::save(context, self.access.config.as_deref())?;
+        note(&format!("{name} is the current context, {who}. It connects through kubectl."));
+        Ok(())
+    }
+
+    fn to_address(&self, server: String) -> Result<()> {
         let access = Access {
             address: Some(server),
             context: None,
@@ -109,7 +144,6 @@ impl Login {
         context.mesh = self.mesh.clone().unwrap_or_default();
         let host = |address: &str| address.rsplit_once(':').map_or(address.to_owned(), |(host, _)| host.to_owned());
         context.name = match &self.name {
-            Some(name) if name.trim().is_empty() => return Err(Error::usage("--name is empty")),
             Some(name) => name.clone(),
             None => context.addresses.first().map(|address| host(address)).unwrap_or_default(),
         };

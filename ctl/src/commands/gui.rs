@@ -19,6 +19,7 @@ use serde_json::json;
 use ursa_api::index::Index;
 use ursa_ctl_client::client::{runtime, tls_config};
 use ursa_ctl_client::error::{Error, Result};
+use ursa_ctl_client::forward::ClusterPort;
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::within;
 use ursa_runtime::{CancellationToken, Tasks, serve};
@@ -50,6 +51,8 @@ struct Forwarder {
     client: ursa_runtime::outbound::Client<Body>,
     /// The `host:port` of each node.
     nodes: Vec<String>,
+    /// The port in a cluster that takes the place of the nodes.
+    forward: Option<ClusterPort>,
     /// Index of the node that responded last. It is tried first.
     best: AtomicUsize,
     /// The user's token as an `Authorization` header. `None` for anonymous access.
@@ -77,6 +80,7 @@ impl Gui {
             let forwarder = Forwarder {
                 client: ursa_runtime::outbound::client(tls),
                 nodes: context.addresses,
+forward: context.forward,
                 best: AtomicUsize::new(0),
                 token: token.map_err(|_| Error::usage("the token contains invalid characters"))?,
                 key: key.clone(),
@@ -194,7 +198,9 @@ impl Forwarder {
     }
 
     async fn ask(&self, place: usize, head: &Head, body: &Bytes) -> Answered {
-        let node = self.nodes.get(place).map_or("", String::as_str);
+        // This blocks while kubectl starts, but no other request could pass meanwhile.
+        let local = self.forward.as_ref().map(ClusterPort::local_address).transpose().map_err(|error| error.to_string())?;
+        let node = local.as_ref().or(self.nodes.get(place)).map_or("", String::as_str);
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let mut request = Request::new(Body::from(body.clone()));
         *request.method_mut() = head.method.clone();

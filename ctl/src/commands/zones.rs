@@ -82,6 +82,12 @@ impl Zone {
             Self::Deletions(deletions) => return deletions.run(),
         };
         let context = enroll.access.resolve()?;
+        if context.forward.is_some() && enroll.reached_at.is_empty() {
+            return Err(ursa_ctl_client::error::Error::usage(
+                "this context goes through kubectl, which a machine cannot do: run `ursactl install` with --set api.service.type=LoadBalancer, and add \
+                 --reached-at https://HOST:5682 here",
+            ));
+        }
         // List the addresses of all known nodes, so that the new machine can join even if one node is unreachable.
         let addresses = match enroll.reached_at.as_slice() {
             [] => context.addresses.iter().map(|address| format!("https://{address}")).collect(),

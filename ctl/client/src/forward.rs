@@ -1,0 +1,119 @@
+//! Reaches a port in a Kubernetes cluster through `kubectl port-forward`, so that the user's kubeconfig and its authentication plugins apply.
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, TryRecvError};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Exit, Result};
+
+/// Maximum time until kubectl listens.
+const START: Duration = Duration::from_secs(40);
+/// Runs its arguments until its standard input closes. So kubectl ends with this program, even after SIGKILL.
+const SUPERVISOR: &str = r#"trap "" INT HUP; "$@" 2>&1 & exec >/dev/null; read -r _; kill $!"#;
+
+/// The forwards of this process. All clients of one port share a kubectl.
+static RUNNING: Mutex<Vec<(ClusterPort, Forward)>> = Mutex::new(Vec::new());
+
+/// A port of a Service or a Pod.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterPort {
+    /// The name of kubectl's context.
+    pub context: String,
+    pub namespace: String,
+    /// `service/NAME` or `pod/NAME`.
+    pub object: String,
+    pub port: u16,
+}
+
+struct Forward {
+    supervisor: Child,
+    address: String,
+    /// The lines that kubectl prints. The channel closes when kubectl ends.
+    lines: Receiver<String>,
+}
+
+impl ClusterPort {
+    /// Returns a loopback address that leads to the port. It starts kubectl if that does not run, or has ended with its Pod.
+    pub fn local_address(&self) -> Result<String> {
+        let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+        running.retain(|(_, forward)| forward.is_running());
+        if let Some((_, forward)) = running.iter().find(|(port, _)| port == self) {
+            return Ok(forward.address.clone());
+        }
+        let (context, namespace) = (format!("--context={}", self.context), format!("--namespace={}", self.namespace));
+        let port = format!(":{}", self.port);
+        let flags = ["port-forward", "--address=127.0.0.1", "--pod-running-timeout=20s", "--"];
+        let command = [&["kubectl", &context, &namespace][..], &flags, &[self.object.as_str(), &port]].concat();
+        let forward = Forward::start(&command).map_err(|why| {
+            let message = format!("kubectl cannot reach {} in its context {}: {why}", self.object, self.context);
+            Error::new(Exit::Unreachable, message)
+        })?;
+        let address = forward.address.clone();
+        running.push((self.clone(), forward));
+        Ok(address)
+    }
+
+    /// Ends the forward, so that the next connection gets a new one. Call it after a failure: the Pod may be gone.
+    pub fn reset(&self) {
+        RUNNING.lock().unwrap_or_else(PoisonError::into_inner).retain(|(port, _)| port != self);
+    }
+}
+
+impl Forward {
+    fn start(command: &[&str]) -> std::result::Result<Self, String> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", SUPERVISOR, "sh"]).args(command);
+        let supervisor = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+        let mut supervisor = supervisor.map_err(|error| error.to_string())?;
+        let output = supervisor.stdout.take().ok_or("it has no output")?;
+        let (sender, lines) = mpsc::sync_channel(64);
+        // kubectl prints a line for each connection, and would stop at a full pipe.
+        std::thread::spawn(move || {
+            for line in BufReader::new(output).lines().map_while(std::io::Result::ok) {
+                let _ = sender.try_send(line);
+            }
+        });
+        let mut forward = Self { supervisor, address: String::new(), lines };
+        let mut last = "it does not respond".to_owned();
+        while let Ok(line) = forward.lines.recv_timeout(START) {
+            if let Some((address, _)) = line.strip_prefix("Forwarding from ").and_then(|rest| rest.split_once(' ')) {
+                forward.address = address.to_owned();
+                return Ok(forward);
+            }
+            last = line;
+        }
+        Err(last)
+    }
+
+    fn is_running(&self) -> bool {
+        self.lines.try_iter().for_each(drop);
+        self.lines.try_recv() != Err(TryRecvError::Disconnected)
+    }
+}
+
+impl Drop for Forward {
+    fn drop(&mut self) {
+        // `wait` first closes the standard input.
+        let _ = self.supervisor.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forward_ends_with_its_owner_and_a_failure_has_its_reason() {
+        let script = "echo 'Forwarding from 127.0.0.1:7 -> 5682'; exec sleep 600";
+        let mut forward = Forward::start(&["sh", "-c", script]).unwrap();
+        assert!(forward.address == "127.0.0.1:7" && forward.is_running());
+        drop(forward.supervisor.stdin.take());
+        assert_eq!(forward.lines.recv_timeout(START), Err(mpsc::RecvTimeoutError::Disconnected));
+        assert!(!forward.is_running());
+        assert_eq!(Forward::start(&["sh", "-c", "echo no Pod >&2"]).err().unwrap(), "no Pod");
+    }
+}

@@ -1,0 +1,8 @@
+//! What the commands for Kubernetes clusters share. They run the user's `kubectl` and `helm`, and keep no state of their own: each reads what
+//! exists, and does what is missing. So a user can repeat them after an interruption.
+pub(crate) mod helm;
+pub(crate) mod kubectl;
+pub(crate) mod login;
+pub(crate) mod unlocked;
+pub(crate) mod waiting;
+pub(crate) mod workloads;

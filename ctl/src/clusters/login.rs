@@ -1,0 +1,80 @@
+//! Logs in to a global control plane with the administrator's Secret of its cluster, and finds the clusters of its zones.
+use std::path::Path;
+
+use ursa_ctl_client::contexts::{Context, Contexts};
+use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::forward::ClusterPort;
+
+use super::helm::Release;
+use super::kubectl::{Cluster, contexts, entry, name, text};
+
+/// The port of the REST API, which the chart's Service always has.
+const PORT: u16 = 5682;
+
+/// Builds the context for the global control plane of a cluster. Fails with [`Exit::NotFound`] if none has started there.
+pub(crate) fn context_of(cluster: &Cluster) -> Result<Context> {
+    let context = &cluster.context;
+    let missing = |why: &str| Error::new(Exit::NotFound, format!("{context} {why}"));
+    let sets = cluster.list("", "statefulsets", "app.kubernetes.io/name=ursa-global")?;
+    let set = match sets.as_slice() {
+        [set] => set,
+        [] => return Err(missing("has no global control plane: name the cluster that has it, or run `ursactl install`")),
+        _ => return Err(Error::usage(format!("{context} has several global control planes: use `ursactl login HOST:PORT`"))),
+    };
+    let namespace = text(&set["metadata"]["namespace"]);
+    let release = text(&set["metadata"]["labels"]["app.kubernetes.io/instance"]);
+    let secret = cluster.get(namespace, &format!("secret/{release}-admin-token"))?;
+    if secret.is_null() {
+        return Err(missing(&format!("has no Secret {release}-admin-token yet: look at the Pods in {namespace}")));
+    }
+    Ok(Context {
+        name: context.clone(),
+        // Every certificate of the chart has this name, also one that the user provides.
+        addresses: vec![format!("{}.{namespace}.svc:{PORT}", name(set))],
+        ca: entry(&secret, "ca.crt"),
+        token: entry(&secret, "token").trim().to_owned(),
+        forward: Some(ClusterPort {
+            context: context.clone(),
+            namespace: namespace.to_owned(),
+            object: format!("service/{}", name(set)),
+            port: PORT,
+        }),
+        ..Context::default()
+    })
+}
+
+/// Saves a context as the current one, and returns its name. It keeps the known clusters, and replaces no context of another control plane.
+pub(crate) fn save(mut context: Context, file: Option<&Path>) -> Result<String> {
+    let mut saved = Contexts::read(file)?;
+    while saved.named(&context.name).is_ok_and(|known| known.forward != context.forward) {
+        context.name += "-kubernetes";
+    }
+    if let Ok(known) = saved.named(&context.name) {
+        context.clusters = known.clusters.clone().into_iter().chain(context.clusters).collect();
+    }
+    let name = context.name.clone();
+    saved.put(context).map(|()| name)
+}
+
+/// Returns the cluster that a word means: a context of kubectl, or else a zone that `ursactl install` has saved.
+pub(crate) fn cluster(word: &str, login: &Context) -> Result<Cluster> {
+    match login.clusters.get(word) {
+        Some(context) if !contexts()?.iter().any(|known| known == word) => Cluster::named(context),
+        _ => Cluster::named(word),
+    }
+}
+
+/// Fails unless a zone has joined the global control plane of `login`. Two meshes may have zones of the same name, so it compares their CAs.
+pub(crate) fn require_member(zone: &Release, login: &Context) -> Result<()> {
+    let is_member = match text(&zone.values["join"]["existingSecret"]) {
+        "" => false,
+        secret => entry(&zone.secret(secret)?, "ca.crt").trim() == login.ca.trim(),
+    };
+    is_member.then_some(()).ok_or_else(|| {
+        Error::failed(format!(
+            "the zone in {} has not joined the global control plane at {}: `ursactl login CONTEXT` chooses another",
+            zone.cluster.context,
+            if login.name.is_empty() { "this address" } else { &login.name }
+        ))
+    })
+}

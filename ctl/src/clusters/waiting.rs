@@ -1,0 +1,90 @@
+//! Waits for a step in a cluster, shows what holds it up, and names the way out.
+use std::time::Duration;
+
+use serde_json::Value;
+use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_runtime::lease::Deadline;
+
+use super::kubectl::{Cluster, items, name, text};
+use crate::terminal::{Progress, note};
+
+/// The pause between two checks. Each check starts kubectl.
+const PAUSE: Duration = Duration::from_secs(2);
+/// A step that takes longer prints its whole reason at this interval, unless that has stayed the same.
+const REPORT: Duration = Duration::from_secs(30);
+const IMAGES: &str = "Load Ursa's images into the cluster, or give `ursactl install` their registry with --registry";
+const CNI: &str = "If Pods may not have NET_ADMIN, run `ursactl install` with --set cni.enabled=true";
+/// Parts of Kubernetes' messages, each with its remedy.
+const ADVICE: [(&str, &str); 5] = [
+    ("ErrImage", IMAGES),
+    ("ImagePull", IMAGES),
+    ("NET_ADMIN", CNI),
+    (
+        "failed calling webhook",
+        "Behind a firewall, run `ursactl install` with --set controlPlane.webhooks.port=10250, or --set controlPlane.hostNetwork=true",
+    ),
+    ("PersistentVolumeClaim", "If the volume never comes, run `ursactl uninstall`, and install with --set storage.class=NAME"),
+];
+
+/// Adds the remedy to an error that has a known one.
+pub(crate) fn advised(error: Error) -> Error {
+    let message = error.to_string();
+    match ADVICE.iter().find(|(part, _)| message.contains(part)) {
+        Some((_, advice)) if !message.contains(advice) => Error::new(error.exit(), format!("{message}. {advice}")),
+        _ => error,
+    }
+}
+
+/// Repeats `check` until it succeeds. Its error says what is missing. `what` completes the words "waiting for".
+pub(crate) fn until<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+    let (deadline, mut report) = (Deadline::after(timeout), Deadline::after(REPORT));
+    let (mut progress, mut reported) = (Progress::default(), String::new());
+    loop {
+        let reason = match check() {
+            Ok(result) => return Ok(result),
+            Err(error) => format!("waiting for {what}: {}", advised(error)),
+        };
+        if deadline.has_passed() {
+            return Err(Error::new(Exit::Late, format!("gave up {reason}\nRun the command again to continue.")));
+        }
+        if report.has_passed() && reason != reported {
+            progress = Progress::default();
+            note(&format!("  {reason}"));
+            (report, reported) = (Deadline::after(REPORT), reason.clone());
+        }
+        progress.show(&reason);
+        std::thread::sleep(PAUSE);
+    }
+}
+
+/// Fails with `reason` unless a condition holds.
+pub(crate) fn require(holds: bool, reason: impl Into<String>) -> Result<()> {
+    holds.then_some(()).ok_or_else(|| Error::failed(reason))
+}
+
+pub(crate) fn is_ready(pod: &Value) -> bool {
+    items(&pod["status"]["conditions"]).iter().any(|one| one["type"] == "Ready" && one["status"] == "True")
+}
+
+/// Says why a Pod does not start. Returns `None` if it is ready, or only needs time.
+pub(crate) fn pod_problem(pod: &Value) -> Option<String> {
+    let status = &pod["status"];
+    let mut containers = items(&status["initContainerStatuses"]).iter().chain(items(&status["containerStatuses"]));
+    let of_container = containers.find_map(|container| {
+        let (waiting, ended) = (&container["state"]["waiting"], &container["lastState"]["terminated"]);
+        let last_line = text(&ended["message"]).trim().lines().last();
+        let message = last_line.or(waiting["message"].as_str()).filter(|_| container["ready"] != true)?;
+        Some(format!("{} {}: {message}", text(&container["name"]), waiting["reason"].as_str().unwrap_or("has ended")))
+    });
+    let unscheduled = items(&status["conditions"]).iter().find(|one| one["reason"] == "Unschedulable");
+    let problem = of_container.or(unscheduled.map(|one| text(&one["message"]).to_owned()))?;
+    Some(format!("Pod {}: {problem}", name(pod)))
+}
+
+/// Returns the newest warning about the objects whose names begin with `prefix`.
+pub(crate) fn last_warning(cluster: &Cluster, namespace: &str, prefix: &str) -> Option<String> {
+    let events = cluster.list(namespace, "events", "").ok()?;
+    let is_meant = |event: &&Value| event["type"] == "Warning" && text(&event["involvedObject"]["name"]).starts_with(prefix);
+    let newest = events.iter().filter(is_meant).max_by_key(|event| text(&event["lastTimestamp"]))?;
+    Some(text(&newest["message"]).to_owned())
+}
