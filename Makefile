@@ -154,6 +154,8 @@ nightly-clusters:
 	@$(MAKE) --no-print-directory test-neighbours
 	@KUBERNETES=1.30 DUAL_STACK=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=services::
 	@$(MAKE) --no-print-directory test-platforms
+	@$(MAKE) --no-print-directory test-first-hour
+	@AWKWARD=1 $(MAKE) --no-print-directory test-first-hour
 	@$(MAKE) --no-print-directory test-gateway-api
 	@$(MAKE) --no-print-directory test-gateway-api MESH=1
 	@$(MAKE) --no-print-directory demo-kubernetes CHECK=1
@@ -301,9 +303,15 @@ test-platforms: ## test: follow the install page, and call each shape of Service
 
 # Debian's Prometheus cannot discover Pods.
 NEIGHBOURS := $(abspath $(TARGET))/neighbours
-.PHONY: test-neighbours
-test-neighbours: ## test: a real Traefik and a real Prometheus call Pods in a test cluster; needs micromamba
-	@test -x $(NEIGHBOURS)/bin/traefik || micromamba create --quiet --yes --prefix $(NEIGHBOURS) --override-channels --channel conda-forge traefik=3.7.1 prometheus=2.34.0
+$(NEIGHBOURS)/bin/traefik:
+	@micromamba create --quiet --yes --prefix $(NEIGHBOURS) --override-channels --channel conda-forge traefik=3.7.1 prometheus=2.34.0
+
+.PHONY: test-first-hour test-neighbours
+test-first-hour: $(NEIGHBOURS)/bin/traefik ## test: ursactl install, add, lock and uninstall under calls, in two test clusters; needs micromamba | CLUSTER=3 takes 3 and 4; AWKWARD=1
+	$(unless_given)$(CARGO) build --locked --bin ursactl
+	@TRAEFIK_BIN=$< $(MAKE) --no-print-directory test-kubernetes CHECKS=first-hour
+
+test-neighbours: $(NEIGHBOURS)/bin/traefik ## test: a real Traefik and a real Prometheus call Pods in a test cluster; needs micromamba
 	@TRAEFIK_BIN=$(NEIGHBOURS)/bin/traefik PROMETHEUS_BIN=$(NEIGHBOURS)/bin/prometheus $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST="$(or $(TEST),nightly::neighbours)"
 
 test-gateway-api: envoy ## test: run the conformance suite of the Gateway API in a test cluster | TEST=name runs one test; SIDECARS=1 puts the backends in the mesh; MESH=1 runs the mesh profiles
@@ -317,9 +325,9 @@ demo-kubernetes: envoy ## demo: a mesh of two clusters and a machine | CHECK=1 t
 ifeq ($(KUBECONFIGS),)
 	@$(BED)/build.sh
 endif
-	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin echo-workload
-	$(call static_plugin)
-	@exec $(BED)/demo.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/demo-kubernetes
+	$(unless_given)$(CARGO) build --locked $(machine_programs) --bin echo-workload
+	$(unless_given)$(call static_plugin)
+	@exec $(BED)/demo.sh $(BIN) "$(envoy_bin)" $(TARGET)/demo-kubernetes
 
 # With METRICS="host:5680 host:5680", the programs of a mesh of yours; docs/operate/operations.md says how to install both.
 test-providers: prerequisites envoy ## test: get certificates from Vault and SPIRE; needs vault, spire-server and spire-agent on the PATH | ONLY=vault or ONLY=spire

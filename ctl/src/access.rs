@@ -107,7 +107,7 @@ impl Access {
         };
         if let Some(address) = &self.address {
             context.addresses = vec![address.clone()];
-context.forward = None;
+            context.forward = None;
         }
         if let Some(file) = &self.ca_file {
             context.ca = tls::read_pem(file).map_err(|error| Error::usage(format!("--ca-file: {}", ursa_runtime::error::Chain(&error))))?;

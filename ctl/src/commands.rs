@@ -1,4 +1,5 @@
 //! The commands of `ursactl`. Each module has one command, or a few related ones.
+pub(crate) mod add;
 pub(crate) mod alarms;
 pub(crate) mod allow;
 pub(crate) mod apply;
@@ -18,6 +19,8 @@ pub(crate) mod get;
 pub(crate) mod gui;
 pub(crate) mod history;
 pub(crate) mod inspect;
+pub(crate) mod install;
+pub(crate) mod lock;
 pub(crate) mod rollout;
 pub(crate) mod run;
 pub(crate) mod suggest;
@@ -26,11 +29,8 @@ pub(crate) mod tap;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod traffic;
+pub(crate) mod uninstall;
 pub(crate) mod upgrade;
 pub(crate) mod watch;
 pub(crate) mod why;
 pub(crate) mod zones;
-pub(crate) mod add;
-pub(crate) mod install;
-pub(crate) mod lock;
-pub(crate) mod uninstall;

@@ -36,8 +36,8 @@ mod wait;
 
 use access::{Access, InMesh};
 use commands::{
-    add, install, lock, uninstall, alarms, allow, apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect, rollout,
-    suggest, support_bundle, tap, token, top, traffic, upgrade, why, zones,
+    add, alarms, allow, apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect,
+    install, lock, rollout, suggest, support_bundle, tap, token, top, traffic, uninstall, upgrade, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
 use ursa_ctl_client::error::{Error, Exit, Result};
@@ -206,7 +206,7 @@ impl Command {
             | Self::Edit(edit::Edit { place, .. })
             | Self::Delete(delete::Delete { place, .. })
             | Self::Add(add::Add { place, .. })
-| Self::Lock(lock::Lock { place, .. })
+            | Self::Lock(lock::Lock { place, .. })
             | Self::Allow(allow::Allow { place, .. })
             | Self::Deny(allow::Deny {
                 calls: allow::Allow { place, .. },
@@ -292,7 +292,9 @@ pub fn run(cli: Cli) -> ExitCode {
     } = &cli.early;
     let names_a_place = context.is_some() || mesh.is_some() || address.is_some();
     let done = match cli.command.with(cli.early) {
-        Command::Install(_) | Command::Uninstall(_) if names_a_place => Err(Error::usage("name the clusters after the command, and no flags before it")),
+        Command::Install(_) | Command::Uninstall(_) if names_a_place => {
+            Err(Error::usage("name the clusters after the command, and no flags before it"))
+        }
         Command::Run(_) if names_a_place => Err(Error::usage("`run` works only in the demo's mesh: leave out the flags before it")),
         Command::Vm(command) => return ursa_installer::run(command, check::problems),
         command => dispatch(&command),
@@ -317,10 +319,10 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Diff(diff) => diff.run(),
         Command::Edit(edit) => edit.run(),
         Command::Delete(delete) => delete.run(),
-Command::Install(install) => install.run(),
-Command::Uninstall(uninstall) => uninstall.run(),
-Command::Add(add) => add.run(),
-Command::Lock(lock) => lock.run(),
+        Command::Install(install) => install.run(),
+        Command::Uninstall(uninstall) => uninstall.run(),
+        Command::Add(add) => add.run(),
+        Command::Lock(lock) => lock.run(),
         Command::Allow(allow) => allow.run(),
         Command::Deny(deny) => deny.run(),
         Command::Rollout(rollout) => rollout.run(),

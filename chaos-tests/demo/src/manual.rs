@@ -23,6 +23,7 @@ use crate::greet;
 /// Manual pages whose `sh` blocks are not run here, because they need several machines or a Kubernetes cluster. The separate test
 /// environments (test beds) run those blocks.
 const TEST_BED_PAGES: &[&str] = &[
+    "clusters",
     "machines",
     "install-global",
     "install-vm-zone",

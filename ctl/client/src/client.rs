@@ -107,7 +107,7 @@ impl Client {
             runtime: runtime()?,
             addresses: context.addresses.clone(),
             forward: context.forward.clone(),
-tls: tls_config(context)?,
+            tls: tls_config(context)?,
             token: context.token.clone(),
             open: None,
             patience: RESPONSE_TIMEOUT,
@@ -123,7 +123,7 @@ tls: tls_config(context)?,
             runtime: runtime()?,
             addresses: self.addresses.clone(),
             forward: self.forward.clone(),
-tls: self.tls.clone(),
+            tls: self.tls.clone(),
             token: self.token.clone(),
             open: None,
             patience: self.patience,
@@ -324,13 +324,25 @@ tls: self.tls.clone(),
         } else {
             CONNECT
         };
-        let local = self.forward.as_ref().map(ClusterPort::local_address).transpose().map_err(AttemptError::Retry)?;
-        let opening = Connection::open(local.as_deref().unwrap_or(self.address()), self.tls.clone(), limit.min(self.patience));
+        let local = self
+            .forward
+            .as_ref()
+            .map(ClusterPort::local_address)
+            .transpose()
+            .map_err(AttemptError::Retry)?;
+        let opening = Connection::open(
+            local.as_deref().unwrap_or(self.address()),
+            self.tls.clone(),
+            limit.min(self.patience),
+        );
         match (self.runtime.block_on(opening), &self.forward) {
             // kubectl accepts a connection before it finds that its Pod is gone.
             (Err(error), Some(forward)) if !matches!(error, ursa_client::Error::Certificate(_)) => {
                 forward.reset();
-                Err(AttemptError::Retry(Error::new(Exit::Unreachable, format!("through kubectl's context {}: {error}", forward.context))))
+                Err(AttemptError::Retry(Error::new(
+                    Exit::Unreachable,
+                    format!("through kubectl's context {}: {error}", forward.context),
+                )))
             }
             (opened, _) => Ok(opened?),
         }

@@ -202,7 +202,7 @@ fn kumactl(path: &Path) -> (Vec<Context>, String) {
             token: text(server, "/authConf/token"),
             mesh: text(&context, "/defaults/mesh"),
             foreign: true,
-..Context::default()
+            ..Context::default()
         })
     });
     (contexts.collect(), text(&file, "/currentContext"))

@@ -59,7 +59,10 @@ impl ClusterPort {
 
     /// Ends the forward, so that the next connection gets a new one. Call it after a failure: the Pod may be gone.
     pub fn reset(&self) {
-        RUNNING.lock().unwrap_or_else(PoisonError::into_inner).retain(|(port, _)| port != self);
+        RUNNING
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|(port, _)| port != self);
     }
 }
 
@@ -77,7 +80,11 @@ impl Forward {
                 let _ = sender.try_send(line);
             }
         });
-        let mut forward = Self { supervisor, address: String::new(), lines };
+        let mut forward = Self {
+            supervisor,
+            address: String::new(),
+            lines,
+        };
         let mut last = "it does not respond".to_owned();
         while let Ok(line) = forward.lines.recv_timeout(START) {
             if let Some((address, _)) = line.strip_prefix("Forwarding from ").and_then(|rest| rest.split_once(' ')) {

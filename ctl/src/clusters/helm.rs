@@ -32,7 +32,9 @@ pub(crate) fn defaults(chart: &str) -> Value {
 
 /// Returns the first two numbers of a version, such as `v1.30.2-eks`.
 pub(crate) fn major_minor(version: &str) -> (u32, u32) {
-    let mut numbers = version.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());
+    let mut numbers = version
+        .split(|c: char| !c.is_ascii_digit())
+        .filter_map(|number| number.parse().ok());
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
@@ -71,11 +73,15 @@ impl Release {
     pub(crate) fn find(cluster: &Cluster, chart: &'static str) -> Result<Option<Self>> {
         let list = "list --all-namespaces --deployed --failed --pending --uninstalling --max=100000 --output=json";
         let all = parse(&helm(cluster, &Vec::from_iter(list.split(' ')), "")?)?;
-        let mut found = items(&all).iter().filter(|one| text(&one["chart"]).starts_with(&format!("{chart}-")));
+        let mut found = items(&all)
+            .iter()
+            .filter(|one| text(&one["chart"]).starts_with(&format!("{chart}-")));
         let Some(first) = found.next() else { return Ok(None) };
         if found.next().is_some() {
             let context = &cluster.context;
-            return Err(Error::failed(format!("{context} has several releases of {chart}: manage them with Helm")));
+            return Err(Error::failed(format!(
+                "{context} has several releases of {chart}: manage them with Helm"
+            )));
         }
         let mut release = Self {
             namespace: text(&first["namespace"]).to_owned(),
@@ -90,7 +96,11 @@ impl Release {
     }
 
     fn helm(&self, arguments: &[&str], input: &str) -> Result<String> {
-        helm(&self.cluster, &[&["--namespace", self.namespace.as_str()], arguments].concat(), input)
+        helm(
+            &self.cluster,
+            &[&["--namespace", self.namespace.as_str()], arguments].concat(),
+            input,
+        )
     }
 
     pub(crate) fn exists(&self) -> bool {

@@ -16,7 +16,11 @@ pub(crate) fn run(program: &str, arguments: &[&str], input: &str) -> Result<Stri
         _ => Error::failed(format!("cannot run {program}: {error}")),
     };
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     let stdin = child.stdin.take();
     let ended = std::thread::scope(|scope| {
@@ -86,7 +90,9 @@ impl Cluster {
         let known = contexts()?;
         let known: Vec<&str> = known.iter().map(String::as_str).collect();
         match known.contains(&context) {
-            true => Ok(Self { context: context.to_owned() }),
+            true => Ok(Self {
+                context: context.to_owned(),
+            }),
             false => Err(unknown("kubectl has no context", context, &known)),
         }
     }
@@ -109,7 +115,13 @@ impl Cluster {
     }
 
     pub(crate) fn apply(&self, namespace: &str, object: &Value) -> Result<()> {
-        let arguments = ["apply", "--server-side", "--force-conflicts", "--field-manager=ursactl", "--filename=-"];
+        let arguments = [
+            "apply",
+            "--server-side",
+            "--force-conflicts",
+            "--field-manager=ursactl",
+            "--filename=-",
+        ];
         self.kubectl(namespace, &arguments, &object.to_string()).map(drop)
     }
 

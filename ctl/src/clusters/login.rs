@@ -18,14 +18,24 @@ pub(crate) fn context_of(cluster: &Cluster) -> Result<Context> {
     let sets = cluster.list("", "statefulsets", "app.kubernetes.io/name=ursa-global")?;
     let set = match sets.as_slice() {
         [set] => set,
-        [] => return Err(missing("has no global control plane: name the cluster that has it, or run `ursactl install`")),
-        _ => return Err(Error::usage(format!("{context} has several global control planes: use `ursactl login HOST:PORT`"))),
+        [] => {
+            return Err(missing(
+                "has no global control plane: name the cluster that has it, or run `ursactl install`",
+            ));
+        }
+        _ => {
+            return Err(Error::usage(format!(
+                "{context} has several global control planes: use `ursactl login HOST:PORT`"
+            )));
+        }
     };
     let namespace = text(&set["metadata"]["namespace"]);
     let release = text(&set["metadata"]["labels"]["app.kubernetes.io/instance"]);
     let secret = cluster.get(namespace, &format!("secret/{release}-admin-token"))?;
     if secret.is_null() {
-        return Err(missing(&format!("has no Secret {release}-admin-token yet: look at the Pods in {namespace}")));
+        return Err(missing(&format!(
+            "has no Secret {release}-admin-token yet: look at the Pods in {namespace}"
+        )));
     }
     Ok(Context {
         name: context.clone(),

@@ -34,7 +34,10 @@ impl<'a> Scope<'a> {
     /// Returns the zone and the namespace that a policy's `targetRef` names. Each is empty if it names none.
     pub(crate) fn of(policy: &'a Value) -> Self {
         let target = &policy["spec"]["targetRef"];
-        Self { zone: label(target, ZONE), namespace: label(target, K8S_NAMESPACE) }
+        Self {
+            zone: label(target, ZONE),
+            namespace: label(target, K8S_NAMESPACE),
+        }
     }
 
     /// Whether a policy can apply to Pods of this scope, whatever labels they have.
@@ -72,8 +75,14 @@ pub(crate) fn permission_beside(tls: &Value, prefixes: &BTreeSet<String>) -> Val
 pub(crate) fn id_prefixes(trusts: &[Value], mesh: &str, zone: Option<&str>) -> BTreeSet<String> {
     let default = zone.map_or(format!("spiffe://{mesh}."), |zone| format!("spiffe://{mesh}.{zone}.mesh.local/"));
     let is_meant = |trust: &&Value| zone.is_none_or(|zone| ["", zone].contains(&label(trust, ZONE)));
-    let prefixes = trusts.iter().filter(is_meant).map(|trust| format!("spiffe://{}/", text(&trust["spec"]["trustDomain"])));
-    prefixes.filter(|prefix| !prefix.starts_with(&default)).chain([default.clone()]).collect()
+    let prefixes = trusts
+        .iter()
+        .filter(is_meant)
+        .map(|trust| format!("spiffe://{}/", text(&trust["spec"]["trustDomain"])));
+    prefixes
+        .filter(|prefix| !prefix.starts_with(&default))
+        .chain([default.clone()])
+        .collect()
 }
 
 /// Whether a user's own MeshTLS sets a mode.
@@ -94,7 +103,11 @@ pub(crate) fn reference(resource: &Value) -> Value {
 /// Writes resources, and waits until the connected proxies run them.
 pub(crate) fn write(client: &mut Client, resources: &[Value], timeout: Duration) -> Result<()> {
     let answer = client.call(Method::POST, "/changesets", Some(&json!(resources)))?;
-    Wait { wait: Some(Until::Proxies), timeout }.after_writes(client, 0, &answer)
+    Wait {
+        wait: Some(Until::Proxies),
+        timeout,
+    }
+    .after_writes(client, 0, &answer)
 }
 
 /// Returns the names of the connected zones.

@@ -23,7 +23,10 @@ const ADVICE: [(&str, &str); 5] = [
         "failed calling webhook",
         "Behind a firewall, run `ursactl install` with --set controlPlane.webhooks.port=10250, or --set controlPlane.hostNetwork=true",
     ),
-    ("PersistentVolumeClaim", "If the volume never comes, run `ursactl uninstall`, and install with --set storage.class=NAME"),
+    (
+        "PersistentVolumeClaim",
+        "If the volume never comes, run `ursactl uninstall`, and install with --set storage.class=NAME",
+    ),
 ];
 
 /// Adds the remedy to an error that has a known one.
@@ -45,7 +48,10 @@ pub(crate) fn until<T>(what: &str, timeout: Duration, mut check: impl FnMut() ->
             Err(error) => format!("waiting for {what}: {}", advised(error)),
         };
         if deadline.has_passed() {
-            return Err(Error::new(Exit::Late, format!("gave up {reason}\nRun the command again to continue.")));
+            return Err(Error::new(
+                Exit::Late,
+                format!("gave up {reason}\nRun the command again to continue."),
+            ));
         }
         if report.has_passed() && reason != reported {
             progress = Progress::default();
@@ -63,18 +69,26 @@ pub(crate) fn require(holds: bool, reason: impl Into<String>) -> Result<()> {
 }
 
 pub(crate) fn is_ready(pod: &Value) -> bool {
-    items(&pod["status"]["conditions"]).iter().any(|one| one["type"] == "Ready" && one["status"] == "True")
+    items(&pod["status"]["conditions"])
+        .iter()
+        .any(|one| one["type"] == "Ready" && one["status"] == "True")
 }
 
 /// Says why a Pod does not start. Returns `None` if it is ready, or only needs time.
 pub(crate) fn pod_problem(pod: &Value) -> Option<String> {
     let status = &pod["status"];
-    let mut containers = items(&status["initContainerStatuses"]).iter().chain(items(&status["containerStatuses"]));
+    let mut containers = items(&status["initContainerStatuses"])
+        .iter()
+        .chain(items(&status["containerStatuses"]));
     let of_container = containers.find_map(|container| {
         let (waiting, ended) = (&container["state"]["waiting"], &container["lastState"]["terminated"]);
         let last_line = text(&ended["message"]).trim().lines().last();
         let message = last_line.or(waiting["message"].as_str()).filter(|_| container["ready"] != true)?;
-        Some(format!("{} {}: {message}", text(&container["name"]), waiting["reason"].as_str().unwrap_or("has ended")))
+        Some(format!(
+            "{} {}: {message}",
+            text(&container["name"]),
+            waiting["reason"].as_str().unwrap_or("has ended")
+        ))
     });
     let unscheduled = items(&status["conditions"]).iter().find(|one| one["reason"] == "Unschedulable");
     let problem = of_container.or(unscheduled.map(|one| text(&one["message"]).to_owned()))?;

@@ -23,7 +23,9 @@ pub(crate) fn asks_for_sidecar(object: &Value) -> Option<bool> {
 }
 
 pub(crate) fn has_sidecar(pod: &Value) -> bool {
-    let mut containers = items(&pod["spec"]["initContainers"]).iter().chain(items(&pod["spec"]["containers"]));
+    let mut containers = items(&pod["spec"]["initContainers"])
+        .iter()
+        .chain(items(&pod["spec"]["containers"]));
     containers.any(|container| container["name"] == "kuma-sidecar")
 }
 
@@ -53,15 +55,22 @@ impl Workload {
     }
 
     pub(crate) fn template(&self) -> &Value {
-        self.0.pointer("/spec/jobTemplate/spec/template").unwrap_or(&self.0["spec"]["template"])
+        self.0
+            .pointer("/spec/jobTemplate/spec/template")
+            .unwrap_or(&self.0["spec"]["template"])
     }
 
     /// Builds a Pod as this workload creates it, for a dry run. `label` is the value of its label [`INJECTION`].
     pub(crate) fn sample_pod(&self, label: Option<&str>) -> Value {
         let (metadata, mut spec) = (&self.template()["metadata"], self.template()["spec"].clone());
         let claims = items(&self.0["spec"]["volumeClaimTemplates"]);
-        let own = items(&spec["volumes"]).iter().filter(|volume| claims.iter().all(|claim| volume["name"] != name(claim)));
-        let volumes: Value = own.cloned().chain(claims.iter().map(|claim| json!({"name": name(claim), "emptyDir": {}}))).collect();
+        let own = items(&spec["volumes"])
+            .iter()
+            .filter(|volume| claims.iter().all(|claim| volume["name"] != name(claim)));
+        let volumes: Value = own
+            .cloned()
+            .chain(claims.iter().map(|claim| json!({"name": name(claim), "emptyDir": {}})))
+            .collect();
         spec["volumes"] = volumes;
         let mut labels = metadata["labels"].as_object().cloned().unwrap_or_default();
         labels.remove(INJECTION);
@@ -91,7 +100,10 @@ impl Workload {
     /// Whether a restart stops the last old Pod before a new one is ready.
     pub(crate) fn has_downtime(&self) -> bool {
         let spec = &self.0["spec"];
-        let (replicas, unavailable) = (spec["replicas"].as_u64().unwrap_or(1), &spec["strategy"]["rollingUpdate"]["maxUnavailable"]);
+        let (replicas, unavailable) = (
+            spec["replicas"].as_u64().unwrap_or(1),
+            &spec["strategy"]["rollingUpdate"]["maxUnavailable"],
+        );
         match text(&self.0["kind"]) {
             "Deployment" => spec["strategy"]["type"] == "Recreate" || unavailable == "100%" || unavailable.as_u64() >= Some(replicas),
             "StatefulSet" => replicas == 1,
@@ -103,8 +115,19 @@ impl Workload {
     pub(crate) fn require_rolled_out(&self, cluster: &Cluster) -> Result<()> {
         let status = &self.0["status"];
         let counts = match text(&self.0["kind"]) {
-            "DaemonSet" => ["desiredNumberScheduled", "updatedNumberScheduled", "numberAvailable", "currentNumberScheduled"].map(|field| &status[field]),
-            _ => [&self.0["spec"]["replicas"], &status["updatedReplicas"], &status["availableReplicas"], &status["replicas"]],
+            "DaemonSet" => [
+                "desiredNumberScheduled",
+                "updatedNumberScheduled",
+                "numberAvailable",
+                "currentNumberScheduled",
+            ]
+            .map(|field| &status[field]),
+            _ => [
+                &self.0["spec"]["replicas"],
+                &status["updatedReplicas"],
+                &status["availableReplicas"],
+                &status["replicas"],
+            ],
         };
         let [wanted, new, ready, all] = counts.map(|count| count.as_u64().unwrap_or(0));
         if status["observedGeneration"] == self.0["metadata"]["generation"] && [new, ready, all] == [wanted; 3] {
@@ -114,7 +137,10 @@ impl Workload {
         let problem = pods.iter().filter(|pod| self.owns(pod)).find_map(pod_problem);
         let problem = problem.or_else(|| last_warning(cluster, self.namespace(), name(&self.0)));
         let problem = problem.map(|problem| format!("; {problem}")).unwrap_or_default();
-        Err(Error::failed(format!("{} has {new} new and {ready} ready Pods of {wanted}{problem}", self.title())))
+        Err(Error::failed(format!(
+            "{} has {new} new and {ready} ready Pods of {wanted}{problem}",
+            self.title()
+        )))
     }
 
     /// Returns the arguments of the kubectl command that restarts the workload. A template that asks for a sidecar may have to lose that label.
@@ -142,16 +168,31 @@ fn must_change(pod: &Value, with_sidecar: bool) -> bool {
 impl Restarts {
     pub(crate) fn plan(workloads: &[Workload], pods: &[Value], with_sidecar: bool) -> Self {
         let pods = Vec::from_iter(pods.iter().filter(|pod| must_change(pod, with_sidecar) && !is_stopping(pod)));
-        let workloads = workloads.iter().filter(|one| one.can_restart() && pods.iter().any(|pod| one.owns(pod)));
+        let workloads = workloads
+            .iter()
+            .filter(|one| one.can_restart() && pods.iter().any(|pod| one.owns(pod)));
         let workloads: Vec<Workload> = workloads.cloned().collect();
         let others = pods.iter().filter(|pod| !workloads.iter().any(|one| one.owns(pod)));
-        let other_pods = others.map(|pod| format!("{}/{}", text(&pod["metadata"]["namespace"]), name(pod))).collect();
-        Self { with_sidecar, workloads, other_pods }
+        let other_pods = others
+            .map(|pod| format!("{}/{}", text(&pod["metadata"]["namespace"]), name(pod)))
+            .collect();
+        Self {
+            with_sidecar,
+            workloads,
+            other_pods,
+        }
     }
 
     /// Returns a sentence for each workload whose restart loses calls.
     pub(crate) fn risks(&self, cluster: &Cluster) -> Vec<String> {
-        let risk = |one: &Workload| format!("{} in {}/{} is down while it restarts", one.title(), cluster.context, one.namespace());
+        let risk = |one: &Workload| {
+            format!(
+                "{} in {}/{} is down while it restarts",
+                one.title(),
+                cluster.context,
+                one.namespace()
+            )
+        };
         self.workloads.iter().filter(|one| one.has_downtime()).map(risk).collect()
     }
 
@@ -159,7 +200,11 @@ impl Restarts {
     pub(crate) fn comments(&self, cluster: &Cluster) -> String {
         let comment = |one: &Workload| {
             let [verb, second, last] = one.restart_command(self.with_sidecar);
-            format!("# kubectl --context {} -n {} {verb} {second} '{last}'\n", cluster.context, one.namespace())
+            format!(
+                "# kubectl --context {} -n {} {verb} {second} '{last}'\n",
+                cluster.context,
+                one.namespace()
+            )
         };
         self.workloads.iter().map(comment).collect()
     }
@@ -172,11 +217,23 @@ impl Restarts {
             // The API server learns of a namespace's label with a delay. The rollout reports a refusal, such as that of a full quota.
             until(&format!("the label of {place}"), timeout, || {
                 let pod = cluster.dry_run(namespace, &workload.sample_pod(None));
-                require(!pod.is_ok_and(|pod| has_sidecar(&pod) != self.with_sidecar), "new Pods do not follow it")
+                require(
+                    !pod.is_ok_and(|pod| has_sidecar(&pod) != self.with_sidecar),
+                    "new Pods do not follow it",
+                )
             })?;
-            cluster.kubectl(namespace, &workload.restart_command(self.with_sidecar).each_ref().map(String::as_str), "")?;
-            until(&place, timeout, || Workload(cluster.get(namespace, &title)?).require_rolled_out(cluster))?;
-            print_step(&format!("{place}: {title} runs {} sidecars\n", if self.with_sidecar { "with" } else { "without" }))?;
+            cluster.kubectl(
+                namespace,
+                &workload.restart_command(self.with_sidecar).each_ref().map(String::as_str),
+                "",
+            )?;
+            until(&place, timeout, || {
+                Workload(cluster.get(namespace, &title)?).require_rolled_out(cluster)
+            })?;
+            print_step(&format!(
+                "{place}: {title} runs {} sidecars\n",
+                if self.with_sidecar { "with" } else { "without" }
+            ))?;
         }
         Ok(())
     }
@@ -184,9 +241,11 @@ impl Restarts {
     /// Waits until the replaced Pods of a namespace have ended.
     pub(crate) fn wait_for_old_pods(&self, cluster: &Cluster, namespace: &str, timeout: Duration) -> Result<()> {
         let is_old = |pod: &&Value| must_change(pod, self.with_sidecar) && self.workloads.iter().any(|one| one.owns(pod));
-        until(&cluster.context, timeout, || match live_pods(cluster, namespace)?.iter().find(is_old) {
-            Some(pod) => Err(Error::failed(format!("the old Pod {} still runs", name(pod)))),
-            None => Ok(()),
+        until(&cluster.context, timeout, || {
+            match live_pods(cluster, namespace)?.iter().find(is_old) {
+                Some(pod) => Err(Error::failed(format!("the old Pod {} still runs", name(pod)))),
+                None => Ok(()),
+            }
         })
     }
 }
@@ -210,7 +269,12 @@ mod tests {
     fn only_workloads_whose_pods_must_change_are_restarted() {
         let mut all = Vec::from(["web", "web-2", "exempt"].map(|name| deployment(name, json!({}))));
         all.push(deployment("paused", json!({"paused": true})));
-        let pods = [pod("web", "", ""), pod("web-2", "kuma-sidecar", ""), pod("exempt", "", "disabled"), pod("paused", "", "")];
+        let pods = [
+            pod("web", "", ""),
+            pod("web-2", "kuma-sidecar", ""),
+            pod("exempt", "", "disabled"),
+            pod("paused", "", ""),
+        ];
         let titles = |plan: &Restarts| Vec::from_iter(plan.workloads.iter().map(Workload::title));
         let entering = Restarts::plan(&all, &pods, true);
         assert_eq!(titles(&entering), ["deployment/web"]);

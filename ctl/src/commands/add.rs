@@ -87,13 +87,21 @@ impl Add {
         let callers = unlocked::id_prefixes(&unlocked::list(&mut client, &mesh, "meshtrusts")?, &mesh, None);
         let policies = |state: &str| -> Vec<Value> {
             let opened = all.iter().filter(|one| one.opens);
-            let tls = opened.map(|one| Scope { zone: &one.zone, namespace: &one.namespace }.permissive(&mesh, state));
+            let tls = opened.map(|one| {
+                Scope {
+                    zone: &one.zone,
+                    namespace: &one.namespace,
+                }
+                .permissive(&mesh, state)
+            });
             tls.flat_map(|tls| [unlocked::permission_beside(&tls, &callers), tls]).collect()
         };
         let mut risks = Vec::from_iter(all.iter().flat_map(|one| one.restarts.risks(&one.cluster)));
         if all.iter().any(|one| !one.restarts.workloads.is_empty()) {
             let open = tls.iter().filter(|one| sets_mode(one, "Permissive")).map(display_name);
-            risks.extend(open.map(|name| format!("with a sidecar, a Pod needs a permission for the services that the MeshTLS {name} opens")));
+            risks.extend(
+                open.map(|name| format!("with a sidecar, a Pod needs a permission for the services that the MeshTLS {name} opens")),
+            );
             risks.extend(is_closed.then(|| format!("in the closed mesh {mesh}, a Pod can call only what it lists")));
         }
         risks.iter().for_each(|risk| warn(risk));
@@ -101,30 +109,65 @@ impl Add {
         labels.extend((mesh != "default").then(|| format!("{MESH}={mesh}")));
         if self.dry_run.is_on() {
             let mut out = unlocked::documents(&policies(RECORDING))?;
-            for Addition { cluster, namespace, restarts, .. } in &all {
-                out += &format!("# kubectl --context {} label --overwrite namespace {namespace} {}\n", cluster.context, labels.join(" "));
+            for Addition {
+                cluster,
+                namespace,
+                restarts,
+                ..
+            } in &all
+            {
+                out += &format!(
+                    "# kubectl --context {} label --overwrite namespace {namespace} {}\n",
+                    cluster.context,
+                    labels.join(" ")
+                );
                 out += &restarts.comments(cluster);
             }
             return print_data(&out);
         }
-        require(risks.is_empty() || self.yes || confirm("Calls may fail. Continue?", "--yes")?, "nothing was changed")?;
+        require(
+            risks.is_empty() || self.yes || confirm("Calls may fail. Continue?", "--yes")?,
+            "nothing was changed",
+        )?;
 
         let opens = all.iter().any(|one| one.opens);
         if opens {
             unlocked::write(&mut client, &policies(ADDING), self.timeout)?;
         }
         let online = unlocked::online_zones(&mut client)?;
-        for Addition { cluster, zone, namespace, restarts, .. } in &all {
-            require(online.contains(zone), format!("zone {zone} is not connected: `ursactl check` says why"))?;
-            let command = ["label", "--overwrite", "namespace", namespace].into_iter().chain(labels.iter().map(String::as_str));
+        for Addition {
+            cluster,
+            zone,
+            namespace,
+            restarts,
+            ..
+        } in &all
+        {
+            require(
+                online.contains(zone),
+                format!("zone {zone} is not connected: `ursactl check` says why"),
+            )?;
+            let command = ["label", "--overwrite", "namespace", namespace]
+                .into_iter()
+                .chain(labels.iter().map(String::as_str));
             cluster.kubectl("", &Vec::from_iter(command), "")?;
             restarts.run(cluster, self.timeout)?;
         }
-        for Addition { cluster, zone, namespace, restarts, .. } in &all {
+        for Addition {
+            cluster,
+            zone,
+            namespace,
+            restarts,
+            ..
+        } in &all
+        {
             restarts.wait_for_old_pods(cluster, namespace, self.timeout)?;
             note(&format!("{zone}/{namespace} is in the mesh."));
             if !restarts.other_pods.is_empty() {
-                warn(&format!("these Pods get a sidecar only when you replace them: {}", listed(&restarts.other_pods)));
+                warn(&format!(
+                    "these Pods get a sidecar only when you replace them: {}",
+                    listed(&restarts.other_pods)
+                ));
             }
         }
         if opens {
@@ -140,13 +183,21 @@ impl Add {
         let release = Release::find(&cluster, helm::ZONE)?;
         let release = release.ok_or_else(|| Error::failed("the cluster has no Helm release of a zone: `ursactl install` makes one"))?;
         login::require_member(&release, context)?;
-        require(helm::major_minor(&release.version) >= (0, 6), "the zone is too old to see all callers: upgrade it")?;
+        require(
+            helm::major_minor(&release.version) >= (0, 6),
+            "the zone is too old to see all callers: upgrade it",
+        )?;
         let namespaces = cluster.list("", "namespaces", "")?;
         let object = namespaces.iter().find(|one| name(one) == namespace);
         let object = object.ok_or_else(|| unknown("there is no namespace", namespace, &Vec::from_iter(namespaces.iter().map(name))))?;
-        require(namespace != "kube-system" && namespace != release.namespace, "a system namespace cannot be in the mesh")?;
+        require(
+            namespace != "kube-system" && namespace != release.namespace,
+            "a system namespace cannot be in the mesh",
+        )?;
         let is_labelled = asks_for_sidecar(object) == Some(true);
-        let own_mesh = object["metadata"]["labels"][MESH].as_str().unwrap_or(if is_labelled { "default" } else { mesh });
+        let own_mesh = object["metadata"]["labels"][MESH]
+            .as_str()
+            .unwrap_or(if is_labelled { "default" } else { mesh });
         require(own_mesh == mesh, format!("the namespace is in another mesh: use --mesh {own_mesh}"))?;
 
         let workloads = cluster.list(namespace, &format!("{KINDS},cronjobs.batch"), "")?;
@@ -156,16 +207,28 @@ impl Add {
         let asks = |one: &Workload| asks_for_sidecar(one.template());
         let has_own_sidecar = |pod: &Value| has_sidecar(pod) && asks_for_sidecar(pod) != Some(false);
         let is_in_mesh = is_labelled || pods.iter().any(has_own_sidecar) || workloads.iter().any(|one| asks(one) == Some(true));
-        let scope = Scope { zone: release.zone(), namespace };
+        let scope = Scope {
+            zone: release.zone(),
+            namespace,
+        };
         let opens = !self.locked && must_open(scope, tls, is_in_mesh, !is_labelled || !restarts.workloads.is_empty())?;
         let is_hidden = !text(&release.values["ingress"]["relay"]).is_empty();
-        require(!(opens && is_hidden), "a hidden zone must demand mutual TLS. Allow the callers with `ursactl allow`, then use --locked")?;
+        require(
+            !(opens && is_hidden),
+            "a hidden zone must demand mutual TLS. Allow the callers with `ursactl allow`, then use --locked",
+        )?;
         for workload in workloads.iter().filter(|one| asks(one) != Some(false)) {
             let pod = cluster.dry_run(namespace, &workload.sample_pod(Some("enabled")));
             let pod = pod.map_err(|error| advised(error).about(format!("{} cannot get a sidecar", workload.title())))?;
             require(has_sidecar(&pod), "the zone gives Pods no sidecars: `ursactl check` says why")?;
         }
-        Ok(Addition { cluster, zone: release.zone().to_owned(), namespace: namespace.to_owned(), restarts, opens })
+        Ok(Addition {
+            cluster,
+            zone: release.zone().to_owned(),
+            namespace: namespace.to_owned(),
+            restarts,
+            opens,
+        })
     }
 }
 
@@ -173,18 +236,27 @@ impl Add {
 mod tests {
     use super::*;
 
-    const SHOP: Scope<'static> = Scope { zone: "east", namespace: "shop" };
+    const SHOP: Scope<'static> = Scope {
+        zone: "east",
+        namespace: "shop",
+    };
 
     #[test]
     fn a_namespace_is_opened_only_if_nothing_protects_it() {
         assert_eq!(must_open(SHOP, &[], false, true), Ok(true));
         // It is locked, and one port is open. The same namespace of another zone is unlocked.
-        let others = [SHOP.permissive("m", "outside"), Scope { zone: "west", ..SHOP }.permissive("m", RECORDING)];
+        let others = [
+            SHOP.permissive("m", "outside"),
+            Scope { zone: "west", ..SHOP }.permissive("m", RECORDING),
+        ];
         assert_eq!(must_open(SHOP, &others, true, false), Ok(false));
         assert!(must_open(SHOP, &others, true, true).unwrap_err().to_string().contains("--locked"));
         let strict = |labels: Value| [json!({"name": "s", "labels": labels, "spec": {"rules": [{"default": {"mode": "Strict"}}]}})];
         assert!(must_open(SHOP, &strict(json!({})), false, true).is_err());
-        assert_eq!(must_open(SHOP, &strict(json!({"k8s.kuma.io/namespace": "bank"})), false, true), Ok(true));
+        assert_eq!(
+            must_open(SHOP, &strict(json!({"k8s.kuma.io/namespace": "bank"})), false, true),
+            Ok(true)
+        );
     }
 
     #[test]

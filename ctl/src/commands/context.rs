@@ -111,7 +111,10 @@ impl Login {
         }
         let near = ursa_model::read::nearest(&server, &Vec::from_iter(clusters.iter().map(String::as_str))).map(str::to_owned);
         self.to_address(server).map_err(|error| match near {
-            Some(near) => Error::new(error.exit(), format!("{error}; did you mean kubectl's context {near:?}, which takes no token?")),
+            Some(near) => Error::new(
+                error.exit(),
+                format!("{error}; did you mean kubectl's context {near:?}, which takes no token?"),
+            ),
             None => error,
         })
     }

@@ -80,7 +80,7 @@ impl Gui {
             let forwarder = Forwarder {
                 client: ursa_runtime::outbound::client(tls),
                 nodes: context.addresses,
-forward: context.forward,
+                forward: context.forward,
                 best: AtomicUsize::new(0),
                 token: token.map_err(|_| Error::usage("the token contains invalid characters"))?,
                 key: key.clone(),
@@ -199,7 +199,12 @@ impl Forwarder {
 
     async fn ask(&self, place: usize, head: &Head, body: &Bytes) -> Answered {
         // This blocks while kubectl starts, but no other request could pass meanwhile.
-        let local = self.forward.as_ref().map(ClusterPort::local_address).transpose().map_err(|error| error.to_string())?;
+        let local = self
+            .forward
+            .as_ref()
+            .map(ClusterPort::local_address)
+            .transpose()
+            .map_err(|error| error.to_string())?;
         let node = local.as_ref().or(self.nodes.get(place)).map_or("", String::as_str);
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let mut request = Request::new(Body::from(body.clone()));

@@ -48,8 +48,12 @@ pub struct Install {
 
 /// Returns the name of the zone for a context, such as `east` for `arn:aws:eks:REGION:ACCOUNT:cluster/east` or `gke_PROJECT_REGION_east`.
 fn zone_name(context: &str) -> String {
-    let own = context.rsplit(|c| c == '/' || c == '@' || (c == '_' && context.starts_with("gke_"))).next();
-    own.unwrap_or_default().to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-")
+    let own = context
+        .rsplit(|c| c == '/' || c == '@' || (c == '_' && context.starts_with("gke_")))
+        .next();
+    own.unwrap_or_default()
+        .to_ascii_lowercase()
+        .replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }
 
 /// Whether a zone's name fits into the names of its release's objects, and differs from the other words of the command.
@@ -69,11 +73,18 @@ pub(super) fn wait_for_pods(release: &Release, timeout: Duration) -> Result<()> 
     let (cluster, selector) = (&release.cluster, release.selector());
     until(&cluster.context, timeout, || {
         let all = cluster.list("", KINDS, &selector)?;
-        for object in all.into_iter().filter(|one| text(&one["metadata"]["labels"]["helm.sh/chart"]).starts_with(release.chart)) {
+        for object in all
+            .into_iter()
+            .filter(|one| text(&one["metadata"]["labels"]["helm.sh/chart"]).starts_with(release.chart))
+        {
             let (workload, revision) = (Workload(object.clone()), &object["status"]["updateRevision"]);
             // Kubernetes does not replace the Pods of a StatefulSet that wrong values keep from starting.
             if revision.is_string() && object["status"]["readyReplicas"].as_u64().unwrap_or(0) == 0 {
-                let pods = cluster.list(&release.namespace, "pods", &format!("{selector},controller-revision-hash!={}", text(revision)))?;
+                let pods = cluster.list(
+                    &release.namespace,
+                    "pods",
+                    &format!("{selector},controller-revision-hash!={}", text(revision)),
+                )?;
                 for pod in pods.iter().filter(|pod| workload.owns(pod) && !is_ready(pod)) {
                     cluster.delete(&release.namespace, &["pod", name(pod)])?;
                 }
@@ -93,7 +104,9 @@ struct Step {
 
 impl Step {
     fn apply(&self) -> Result<()> {
-        let Release { cluster, chart, namespace, .. } = &self.release;
+        let Release {
+            cluster, chart, namespace, ..
+        } = &self.release;
         if !self.changes {
             return Ok(());
         }
@@ -111,13 +124,20 @@ impl Install {
         let global = self.plan(global, &names)?;
         let zones = zones.into_iter().map(|zone| self.plan(zone, &names)).collect::<Result<Vec<_>>>()?;
         let steps = || [&global].into_iter().chain(&zones);
-        requirements::all(steps().filter(|step| !step.release.exists()).map(|step| requirements::of_release(&step.release)))?;
+        requirements::all(
+            steps()
+                .filter(|step| !step.release.exists())
+                .map(|step| requirements::of_release(&step.release)),
+        )?;
         if self.dry_run.is_on() {
             return print_data(&describe(&global.release, steps().map(|step| &step.release))?);
         }
         let is_elsewhere = |context: &str| !global.release.exists() && context != global.release.cluster.context;
         if let Some(other) = current.forward.filter(|other| is_elsewhere(&other.context)) {
-            note(&format!("This makes a new mesh. To extend the mesh of {0} instead, name {0} too.", other.context));
+            note(&format!(
+                "This makes a new mesh. To extend the mesh of {0} instead, name {0} too.",
+                other.context
+            ));
             require(ask("Continue?")? != Some(false), "nothing was changed")?;
         }
         let trial = trial::Trial::new(zones.iter().map(|step| &step.release).collect(), self.timeout)?;
@@ -136,19 +156,29 @@ impl Install {
             let (zone, cluster) = (release.zone(), &release.cluster.context);
             require(
                 release.exists() || client.find(&format!("/zones/{zone}"))?.is_none(),
-                format!("the mesh has a zone {zone} already: write NAME={cluster}, or run `ursactl delete zone {zone}` if that zone is gone"),
+                format!(
+                    "the mesh has a zone {zone} already: write NAME={cluster}, or run `ursactl delete zone {zone}` if that zone is gone"
+                ),
             )?;
             context.clusters.insert(zone.to_owned(), cluster.clone());
         }
         let saved = login::save(context, self.config.as_deref())?;
-        print_step(&format!("{}: the global control plane runs; ursactl is logged in, with the context {saved}\n", global.cluster.context))?;
+        print_step(&format!(
+            "{}: the global control plane runs; ursactl is logged in, with the context {saved}\n",
+            global.cluster.context
+        ))?;
         if unlocked::list(&mut client, "default", "meshidentities")?.is_empty() {
             let is_unused = client.list("/meshes/default/meshservices", 1)?.is_empty();
-            require(is_unused, "services run without a MeshIdentity, and one would cut off their callers: follow docs/guides/move-to-mutual-tls.md first")?;
+            require(
+                is_unused,
+                "services run without a MeshIdentity, and one would cut off their callers: follow docs/guides/move-to-mutual-tls.md first",
+            )?;
             client.call(Method::POST, "/changesets", Some(&json!([identity()])))?;
         }
         for step in &zones {
-            until("the address of the global control plane", self.timeout, || copy_join_secret(global, &step.release))?;
+            until("the address of the global control plane", self.timeout, || {
+                copy_join_secret(global, &step.release)
+            })?;
             step.apply()?;
         }
         for Step { release, .. } in &zones {
@@ -159,8 +189,14 @@ impl Install {
                     return Ok(());
                 }
                 let plane = Workload(cluster.get(&release.namespace, &format!("deployment/{}-zone-cp", release.name))?);
-                let pods = plane.require_rolled_out(cluster).err().map(|error| format!(" ({error})")).unwrap_or_default();
-                Err(Error::failed(format!("it has not connected{pods}. It must reach {address}; --set kds.address=HOST:PORT names another address")))
+                let pods = plane
+                    .require_rolled_out(cluster)
+                    .err()
+                    .map(|error| format!(" ({error})"))
+                    .unwrap_or_default();
+                Err(Error::failed(format!(
+                    "it has not connected{pods}. It must reach {address}; --set kds.address=HOST:PORT names another address"
+                )))
             })?;
             wait_for_pods(release, self.timeout)?;
             print_step(&format!("{}: zone {zone} is connected\n", cluster.context))?;
@@ -176,7 +212,9 @@ impl Install {
         requirements::of_helm()?;
         let (mut globals, mut zones, mut ids) = (Vec::new(), Vec::<Release>::new(), BTreeMap::new());
         for word in &self.clusters {
-            let (chosen, context) = word.split_once('=').map_or((None, word.as_str()), |(zone, context)| (Some(zone), context));
+            let (chosen, context) = word
+                .split_once('=')
+                .map_or((None, word.as_str()), |(zone, context)| (Some(zone), context));
             let cluster = login::cluster(context, current)?;
             if let Some(other) = ids.insert(requirements::of_cluster(&cluster)?, word) {
                 return Err(Error::usage(format!("{other} and {word} are the same cluster: name it once")));
@@ -186,19 +224,40 @@ impl Install {
             let planned = || Release::planned(&cluster, helm::ZONE, &zone, json!({"controlPlane": {"zone": zone}}));
             let release = Release::find(&cluster, helm::ZONE)?.unwrap_or_else(planned);
             let zone = release.zone();
-            require(chosen.is_none_or(|chosen| chosen == zone), format!("{context} is the zone {zone}, and a zone keeps its name"))?;
+            require(
+                chosen.is_none_or(|chosen| chosen == zone),
+                format!("{context} is the zone {zone}, and a zone keeps its name"),
+            )?;
             if !(release.exists() || is_usable(zone)) || zones.iter().any(|other| other.zone() == zone) {
                 let rule = "a name of its own, of up to 40 lower-case letters, digits and hyphens";
-                return Err(Error::usage(format!("this zone cannot be called {zone:?}: write NAME={context}, with {rule}")));
+                return Err(Error::usage(format!(
+                    "this zone cannot be called {zone:?}: write NAME={context}, with {rule}"
+                )));
             }
             zones.push(release);
         }
-        require(globals.len() <= 1, "these clusters have several global control planes, and a mesh has one: name the clusters of one mesh")?;
-        let planned = || zones.first().map(|first| Release::planned(&first.cluster, helm::GLOBAL, RELEASE, json!({})));
-        let global = globals.pop().or_else(planned).ok_or_else(|| Error::usage("name a context of kubectl"))?;
+        require(
+            globals.len() <= 1,
+            "these clusters have several global control planes, and a mesh has one: name the clusters of one mesh",
+        )?;
+        let planned = || {
+            zones
+                .first()
+                .map(|first| Release::planned(&first.cluster, helm::GLOBAL, RELEASE, json!({})))
+        };
+        let global = globals
+            .pop()
+            .or_else(planned)
+            .ok_or_else(|| Error::usage("name a context of kubectl"))?;
         for zone in &mut zones {
             if zone.exists() {
-                require(global.exists(), format!("{} is a zone already: also name the cluster of its global control plane", zone.cluster.context))?;
+                require(
+                    global.exists(),
+                    format!(
+                        "{} is a zone already: also name the cluster of its global control plane",
+                        zone.cluster.context
+                    ),
+                )?;
                 login::require_member(zone, &login::context_of(&global.cluster)?)?;
             } else {
                 zone.values["join"] = json!({"existingSecret": format!("{}-join-{}", global.name, zone.zone())});
@@ -217,7 +276,12 @@ impl Install {
         release.values = release.merged_values(&flags)?;
         if release.chart == helm::GLOBAL {
             let mut all = items(&before["zones"]).to_vec();
-            all.extend(items(&release.values["zones"]).iter().cloned().chain(zones.iter().map(|zone| json!(zone))));
+            all.extend(
+                items(&release.values["zones"])
+                    .iter()
+                    .cloned()
+                    .chain(zones.iter().map(|zone| json!(zone))),
+            );
             let mut known = BTreeSet::new();
             all.retain(|zone| known.insert(zone.to_string()));
             // A mesh of one cluster needs no load balancer.
@@ -230,9 +294,17 @@ impl Install {
             }
             release.values["zones"] = all.into();
         }
-        let is_kept = ["/controlPlane/zone", "/join"].iter().all(|field| before.pointer(field) == release.values.pointer(field));
-        require(is_kept, "`install` sets controlPlane.zone and join itself: write ZONE=CONTEXT to name a zone")?;
-        Ok(Step { changes: release.status != "deployed" || release.values != before, release })
+        let is_kept = ["/controlPlane/zone", "/join"]
+            .iter()
+            .all(|field| before.pointer(field) == release.values.pointer(field));
+        require(
+            is_kept,
+            "`install` sets controlPlane.zone and join itself: write ZONE=CONTEXT to name a zone",
+        )?;
+        Ok(Step {
+            changes: release.status != "deployed" || release.values != before,
+            release,
+        })
     }
 }
 
@@ -240,13 +312,20 @@ impl Install {
 fn copy_join_secret(global: &Release, zone: &Release) -> Result<String> {
     let name = format!("{}-join-{}", global.name, zone.zone());
     let (secret, copy) = (global.secret(&name)?, zone.secret(&name)?);
-    require(!secret.is_null(), "its load balancer has none. --set kds.address=HOST:PORT names another")?;
+    require(
+        !secret.is_null(),
+        "its load balancer has none. --set kds.address=HOST:PORT names another",
+    )?;
     if copy["data"] != secret["data"] {
         zone.cluster.create_namespace(&zone.namespace, "ursactl")?;
         zone.cluster.copy_secret(&zone.namespace, &secret)?;
         // A zone reads the address only when it starts.
         if zone.status == "deployed" && entry(&copy, "address") != entry(&secret, "address") {
-            zone.cluster.kubectl(&zone.namespace, &["rollout", "restart", &format!("deployment/{}-zone-cp", zone.name)], "")?;
+            zone.cluster.kubectl(
+                &zone.namespace,
+                &["rollout", "restart", &format!("deployment/{}-zone-cp", zone.name)],
+                "",
+            )?;
         }
     }
     Ok(entry(&secret, "address"))
@@ -255,13 +334,27 @@ fn copy_join_secret(global: &Release, zone: &Release) -> Result<String> {
 /// Formats the values of each release and the MeshIdentity as YAML documents, each below the commands that apply it.
 fn describe<'a>(global: &Release, releases: impl Iterator<Item = &'a Release>) -> Result<String> {
     let mut out = String::new();
-    for Release { cluster, chart, name, namespace, values, .. } in releases {
+    for Release {
+        cluster,
+        chart,
+        name,
+        namespace,
+        values,
+        ..
+    } in releases
+    {
         out += "---\n";
         if let Some(secret) = values["join"]["existingSecret"].as_str().filter(|_| *cluster != global.cluster) {
-            out += &format!("# Copy the Secret {secret} from {} to {}.\n", global.cluster.context, cluster.context);
+            out += &format!(
+                "# Copy the Secret {secret} from {} to {}.\n",
+                global.cluster.context, cluster.context
+            );
         }
         let flags = format!("--kube-context {} -n {namespace} --create-namespace", cluster.context);
-        out += &format!("# helm upgrade --install {name} deploy/charts/{chart} {flags} -f FILE\n{}", yaml(values)?);
+        out += &format!(
+            "# helm upgrade --install {name} deploy/charts/{chart} {flags} -f FILE\n{}",
+            yaml(values)?
+        );
     }
     Ok(out + "---\n# Unless the mesh has a MeshIdentity: ursactl apply -f FILE\n" + &yaml(&identity())?)
 }
@@ -272,7 +365,13 @@ mod tests {
 
     #[test]
     fn a_zone_is_named_after_its_cluster() {
-        for context in ["us-1", "US_1", "arn:aws:eks:us-east-1:7:cluster/us-1", "gke_shop_us-east1_us-1", "admin@us.1"] {
+        for context in [
+            "us-1",
+            "US_1",
+            "arn:aws:eks:us-east-1:7:cluster/us-1",
+            "gke_shop_us-east1_us-1",
+            "admin@us.1",
+        ] {
             assert_eq!(zone_name(context), "us-1", "{context}");
         }
         assert!(is_usable("us-1") && !["", "1st", "a-", "ursa", "global"].into_iter().any(is_usable));

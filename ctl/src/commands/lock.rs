@@ -85,16 +85,25 @@ fn suggestions(client: &mut Client, mesh: &str, window: u64) -> Result<Suggestio
     let found: SuggestionsBody = client.read_as(&format!("/meshes/{}/_suggestions/permissions?window={window}s", part(mesh)))?;
     if let Some(missing) = found.missing.first() {
         let (zone, reason) = (&missing.zone, &missing.reason);
-        return Err(Error::failed(format!("the callers in zone {zone} are not known: {reason}. Try again when that zone is back")));
+        return Err(Error::failed(format!(
+            "the callers in zone {zone} are not known: {reason}. Try again when that zone is back"
+        )));
     }
-    require(found.suggestions.outside.is_some(), "the control plane is too old to see all callers: upgrade it")?;
+    require(
+        found.suggestions.outside.is_some(),
+        "the control plane is too old to see all callers: upgrade it",
+    )?;
     Ok(found)
 }
 
 /// Yields the entries by which a permission allows callers.
 fn allowed_by(policy: &Value) -> impl Iterator<Item = &Value> {
     let rules = items(&policy["spec"]["rules"]).iter();
-    rules.flat_map(|rule| items(&rule["default"]["allow"]).iter().chain(items(&rule["default"]["allowWithShadowDeny"])))
+    rules.flat_map(|rule| {
+        items(&rule["default"]["allow"])
+            .iter()
+            .chain(items(&rule["default"]["allowWithShadowDeny"]))
+    })
 }
 
 impl Changes {
@@ -102,7 +111,11 @@ impl Changes {
     fn add(&mut self, scope: Scope<'_>, stored: &[Value], seen: &Suggestions, outside: &[Suggestion], prefixes: &BTreeSet<String>) {
         let is_here = |item: &&Suggestion| Scope::of(&item.resource) == scope;
         let find = |new: &Value| stored.iter().find(|old| reference(old) == reference(new));
-        let opening = Vec::from_iter(stored.iter().filter(|one| Scope::of(one) == scope && !label(one, UNLOCKED).is_empty()));
+        let opening = Vec::from_iter(
+            stored
+                .iter()
+                .filter(|one| Scope::of(one) == scope && !label(one, UNLOCKED).is_empty()),
+        );
         let is_unlocked = |kind: &str| opening.iter().any(|one| one["type"] == kind && label(one, UNLOCKED) == RECORDING);
         for item in seen.items.iter().filter(is_here) {
             let mut policy = item.resource.clone();
@@ -122,24 +135,29 @@ impl Changes {
         for item in &kept {
             self.open.extend(item.notes.clone());
             let both = [item.resource.clone(), unlocked::permission_beside(&item.resource, prefixes)];
-            self.put.extend(both.into_iter().filter(|policy| is_unlocked(text(&policy["type"]))));
+            self.put
+                .extend(both.into_iter().filter(|policy| is_unlocked(text(&policy["type"]))));
         }
         let closed = Vec::from_iter(opening.iter().copied().filter(|one| !is_kept(one)));
         self.delete.extend(closed.iter().copied().map(reference));
 
         let earlier = seen.outside.iter().flatten().filter(is_here).filter(was_open);
         for item in earlier.filter(|item| !is_kept(&item.resource)) {
-            self.cut_off.extend(item.notes.iter().map(|calls| format!("{calls}, unless they have one by now")));
+            self.cut_off
+                .extend(item.notes.iter().map(|calls| format!("{calls}, unless they have one by now")));
         }
         let ports = closed.iter().filter(|one| label(one, UNLOCKED) != RECORDING);
-        self.cut_off.extend(ports.map(|one| format!("the other callers that {} lets in", display_name(one))));
+        self.cut_off
+            .extend(ports.map(|one| format!("the other callers that {} lets in", display_name(one))));
         let is_about = |reason: &&String| reason.contains(&format!(".{}:", scope.namespace)) || reason.contains("too many edges");
         self.cut_off.extend(seen.skipped.iter().filter(is_about).cloned());
         for policy in stored.iter().filter(|one| label(one, UNLOCKED).is_empty() && scope.may_get(one)) {
             let name = display_name(policy);
             let callers = allowed_by(policy).map(|entry| entry["spiffeID"]["value"].as_str().unwrap_or("every caller"));
-            self.allowed.extend(callers.map(|caller| format!("{caller}, by the permission {name}")));
-            self.open.extend(sets_mode(policy, "Permissive").then(|| format!("the ports that your MeshTLS {name} selects")));
+            self.allowed
+                .extend(callers.map(|caller| format!("{caller}, by the permission {name}")));
+            self.open
+                .extend(sets_mode(policy, "Permissive").then(|| format!("the ports that your MeshTLS {name} selects")));
         }
     }
 
@@ -149,7 +167,10 @@ impl Changes {
         let mut out = String::new();
         for (title, lines) in [
             ("Allowed", Vec::from_iter(&self.allowed)),
-            ("Open to the whole cluster, because callers have no sidecar", Vec::from_iter(&self.open)),
+            (
+                "Open to the whole cluster, because callers have no sidecar",
+                Vec::from_iter(&self.open),
+            ),
             ("Cut off", self.cut_off.iter().chain([&rest]).collect()),
         ] {
             out.extend(lines.first().map(|_| format!("{margin}{title}:\n")));
@@ -164,9 +185,16 @@ impl Lock {
         let context = self.place.access.resolve()?;
         let (mut client, mesh) = self.place.open_with(&context)?;
         let (zone, namespace) = self.namespace.rsplit_once('/').unwrap_or(("", &self.namespace));
-        let zone = context.clusters.iter().find(|(_, cluster)| *cluster == zone).map_or(zone, |(zone, _)| zone.as_str());
+        let zone = context
+            .clusters
+            .iter()
+            .find(|(_, cluster)| *cluster == zone)
+            .map_or(zone, |(zone, _)| zone.as_str());
         require(!namespace.is_empty(), "name a namespace")?;
-        require(self.window.as_secs() >= 30, "--window must be at least 30s, because proxies report calls with a delay")?;
+        require(
+            self.window.as_secs() >= 30,
+            "--window must be at least 30s, because proxies report calls with a delay",
+        )?;
         let is_meant = |scope: &Scope<'_>| scope.namespace == namespace && (zone.is_empty() || scope.zone == zone);
         let mut stored = unlocked::list(&mut client, &mesh, "meshtlses")?;
         stored.extend(unlocked::list(&mut client, &mesh, "meshtrafficpermissions")?);
@@ -174,18 +202,31 @@ impl Lock {
         let opening = Vec::from_iter(marked().filter(|one| is_meant(&Scope::of(one))));
         let Some(youngest) = opening.iter().copied().map(age).min() else {
             let services = unlocked::list(&mut client, &mesh, "meshservices")?;
-            let known = services.iter().map(|one| Scope { zone: label(one, ZONE), namespace: label(one, K8S_NAMESPACE) });
+            let known = services.iter().map(|one| Scope {
+                zone: label(one, ZONE),
+                namespace: label(one, K8S_NAMESPACE),
+            });
             let known = BTreeSet::from_iter(known.chain(marked().map(Scope::of)).filter(|one| !one.namespace.is_empty()));
             if known.iter().any(is_meant) {
                 note(&format!("No policy of `ursactl add` opens {}.", self.namespace));
                 return in_effect(&mut client);
             }
-            let names = BTreeSet::from_iter(known.iter().flat_map(|one| [one.namespace.to_owned(), format!("{}/{}", one.zone, one.namespace)]));
-            return Err(unknown("the mesh has no namespace", &self.namespace, &Vec::from_iter(names.iter().map(String::as_str))));
+            let names = BTreeSet::from_iter(
+                known
+                    .iter()
+                    .flat_map(|one| [one.namespace.to_owned(), format!("{}/{}", one.zone, one.namespace)]),
+            );
+            return Err(unknown(
+                "the mesh has no namespace",
+                &self.namespace,
+                &Vec::from_iter(names.iter().map(String::as_str)),
+            ));
         };
         if let Some(unfinished) = opening.iter().find(|one| label(one, UNLOCKED) == ADDING) {
             let zone = Scope::of(unfinished).zone;
-            return Err(Error::failed(format!("`ursactl add {zone}/{namespace}` has not finished: run it again")));
+            return Err(Error::failed(format!(
+                "`ursactl add {zone}/{namespace}` has not finished: run it again"
+            )));
         }
         if youngest < MIN_RECORDING {
             note(&format!("Recording calls for {} more seconds.", MIN_RECORDING - youngest));
@@ -195,26 +236,51 @@ impl Lock {
         let window = self.window.as_secs();
         let seen = suggestions(&mut client, &mesh, window)?;
         let trusts = unlocked::list(&mut client, &mesh, "meshtrusts")?;
-        require(!trusts.is_empty(), "the mesh has no certificates, so no permission applies: `ursactl check` says why")?;
+        require(
+            !trusts.is_empty(),
+            "the mesh has no certificates, so no permission applies: `ursactl check` says why",
+        )?;
         let scopes = BTreeSet::from_iter(opening.iter().copied().map(Scope::of));
         let mut changes = Changes::default();
         for scope in &scopes {
             // While `add` ran, the namespace's own Pods called without sidecars. These calls must keep no port open.
-            let since = opening.iter().copied().filter(|one| Scope::of(one) == *scope).map(age).fold(MIN_RECORDING, u64::max);
+            let since = opening
+                .iter()
+                .copied()
+                .filter(|one| Scope::of(one) == *scope)
+                .map(age)
+                .fold(MIN_RECORDING, u64::max);
             let recent = suggestions(&mut client, &mesh, window.min(window_within(since)))?.suggestions;
             let outside = recent.outside.filter(|_| !self.strict).unwrap_or_default();
-            changes.add(*scope, &stored, &seen.suggestions, &outside, &unlocked::id_prefixes(&trusts, &mesh, Some(scope.zone)));
+            changes.add(
+                *scope,
+                &stored,
+                &seen.suggestions,
+                &outside,
+                &unlocked::id_prefixes(&trusts, &mesh, Some(scope.zone)),
+            );
         }
         let covered = in_words(seen.seconds.min(youngest.max(MIN_RECORDING)));
-        warn(&format!("this rests on the calls of {covered}. Name rarer callers with `ursactl allow`"));
+        warn(&format!(
+            "this rests on the calls of {covered}. Name rarer callers with `ursactl allow`"
+        ));
         if self.dry_run.is_on() {
-            let deletion = |one: &Value| format!("# ursactl delete {} {} --mesh {mesh} --wait=all\n", text(&one["type"]), text(&one["name"]));
+            let deletion = |one: &Value| {
+                format!(
+                    "# ursactl delete {} {} --mesh {mesh} --wait=all\n",
+                    text(&one["type"]),
+                    text(&one["name"])
+                )
+            };
             let deletions: String = changes.delete.iter().map(deletion).collect();
             return print_data(&(changes.summary("# ") + &unlocked::documents(&changes.put)? + &deletions));
         }
         print(&changes.summary(""))?;
         if !changes.delete.is_empty() {
-            require(self.yes || confirm(&format!("Lock {}?", self.namespace), "--yes")?, "nothing was changed")?;
+            require(
+                self.yes || confirm(&format!("Lock {}?", self.namespace), "--yes")?,
+                "nothing was changed",
+            )?;
             let waves = Vec::from_iter(scopes.iter().map(|scope| scope.zone)).join("; ");
             let request = json!({"waves": waves, "put": changes.put, "delete": changes.delete});
             // The gate `volume` would take the callers that are cut off on purpose for an outage.
@@ -225,7 +291,10 @@ impl Lock {
         in_effect(&mut client)?;
         note(&match changes.open.is_empty() {
             true => format!("{} is locked.", self.namespace),
-            false => format!("{} is locked, except for the open ports. Give their callers sidecars, and lock it again with --strict.", self.namespace),
+            false => format!(
+                "{} is locked, except for the open ports. Give their callers sidecars, and lock it again with --strict.",
+                self.namespace
+            ),
         });
         Ok(())
     }
@@ -233,29 +302,46 @@ impl Lock {
 
 /// Fails unless every proxy runs all changes so far. A disconnected proxy would still let everybody in.
 fn in_effect(client: &mut Client) -> Result<()> {
-    Wait { wait: Some(Until::All), timeout: Duration::from_secs(60) }.after_writes(client, 0, &Answer::default())
+    Wait {
+        wait: Some(Until::All),
+        timeout: Duration::from_secs(60),
+    }
+    .after_writes(client, 0, &Answer::default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SHOP: Scope<'static> = Scope { zone: "east", namespace: "shop" };
+    const SHOP: Scope<'static> = Scope {
+        zone: "east",
+        namespace: "shop",
+    };
 
     fn port(scope: Scope<'_>, name: &str) -> Suggestion {
         let mut resource = scope.permissive("m", "outside");
         resource["name"] = json!(name);
-        Suggestion { resource, notes: vec![name.to_owned()] }
+        Suggestion {
+            resource,
+            notes: vec![name.to_owned()],
+        }
     }
 
     fn caller(scope: Scope<'_>, id: &str) -> Suggestion {
         let mut resource = unlocked::permission_beside(&port(scope, "seen").resource, &[id.to_owned()].into());
         resource["labels"] = json!({});
-        Suggestion { resource, notes: vec![id.to_owned()] }
+        Suggestion {
+            resource,
+            notes: vec![id.to_owned()],
+        }
     }
 
     fn lock(stored: &[Value], items: Vec<Suggestion>, outside: &[Suggestion]) -> Changes {
-        let seen = Suggestions { items, outside: Some(vec![port(SHOP, "store"), port(SHOP, "orders")]), ..Suggestions::default() };
+        let seen = Suggestions {
+            items,
+            outside: Some(vec![port(SHOP, "store"), port(SHOP, "orders")]),
+            ..Suggestions::default()
+        };
         let mut changes = Changes::default();
         changes.add(SHOP, stored, &seen, outside, &["east".to_owned()].into());
         changes
@@ -269,8 +355,16 @@ mod tests {
     fn a_lock_keeps_the_seen_callers_and_a_later_one_opens_nothing() {
         let bank = Scope { namespace: "bank", ..SHOP };
         let tls = SHOP.permissive("m", RECORDING);
-        let added = [unlocked::permission_beside(&tls, &["all".to_owned()].into()), tls, bank.permissive("m", RECORDING)];
-        let first = lock(&added, vec![caller(SHOP, "a"), caller(bank, "b")], &[port(SHOP, "store"), port(bank, "vault")]);
+        let added = [
+            unlocked::permission_beside(&tls, &["all".to_owned()].into()),
+            tls,
+            bank.permissive("m", RECORDING),
+        ];
+        let first = lock(
+            &added,
+            vec![caller(SHOP, "a"), caller(bank, "b")],
+            &[port(SHOP, "store"), port(bank, "vault")],
+        );
         assert_eq!(names(&first.put), ["seen", "store", "store"]);
         assert_eq!(names(&first.delete), names(&added[..2]));
         assert!(first.summary("").contains("no sidecar:\n  store\nCut off:\n  orders,"), "{first:?}");
@@ -280,7 +374,10 @@ mod tests {
 
         let strict = lock(&first.put, vec![caller(SHOP, "ingress")], &[]);
         assert_eq!(names(&strict.delete), ["store", "store"]);
-        assert_eq!(Vec::from_iter(allowed_by(&strict.put[0]).map(|one| text(&one["spiffeID"]["value"]))), ["a", "ingress"]);
+        assert_eq!(
+            Vec::from_iter(allowed_by(&strict.put[0]).map(|one| text(&one["spiffeID"]["value"]))),
+            ["a", "ingress"]
+        );
     }
 
     #[test]

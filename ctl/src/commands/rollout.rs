@@ -65,7 +65,13 @@ pub(crate) struct Watch {
 impl Watch {
     /// Returns the settings of a rollout that the command follows to its end, and that needs no calls to pass.
     pub(crate) fn following(name: &str, bake: Duration, ignore: Vec<String>) -> Self {
-        Self { bake: Some(bake), min_calls: Some(0), ignore, rollout_name: Some(name.to_owned()), follow: true }
+        Self {
+            bake: Some(bake),
+            min_calls: Some(0),
+            ignore,
+            rollout_name: Some(name.to_owned()),
+            follow: true,
+        }
     }
 
     /// Adds these flags to `request`, and sends it to the route `path`, which starts a rollout.

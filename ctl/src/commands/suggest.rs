@@ -94,7 +94,7 @@ fn document(what: What, answer: &SuggestionsBody, doubts: &[String]) -> Result<S
         items: suggested,
         skipped,
         unused,
- outside,
+        outside,
     } = &answer.suggestions;
     let seconds = in_words(answer.seconds);
     let mut out = comment(&match suggested.len() {
@@ -106,7 +106,10 @@ fn document(what: What, answer: &SuggestionsBody, doubts: &[String]) -> Result<S
     });
     out += &list("Warnings", doubts.to_vec());
     out += &list("Left out", skipped.clone());
-    out += &list("Ports that must stay Permissive", outside.iter().flatten().flat_map(|port| port.notes.clone()).collect());
+    out += &list(
+        "Ports that must stay Permissive",
+        outside.iter().flatten().flat_map(|port| port.notes.clone()).collect(),
+    );
     let unused = unused
         .iter()
         .map(|rule| format!("MeshTrafficPermission {}, {}: {}", rule.policy, rule.field, rule.caller));

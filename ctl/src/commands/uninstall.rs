@@ -61,17 +61,36 @@ impl Removal {
     fn plan(cluster: Cluster, current: &Context) -> Result<Self> {
         let (zone, global) = (Release::find(&cluster, helm::ZONE)?, Release::find(&cluster, helm::GLOBAL)?);
         let saved = current.clusters.iter().find(|(_, context)| **context == cluster.context);
-        let zone_name = zone.as_ref().map(|zone| zone.zone().to_owned()).or(saved.map(|(zone, _)| zone.clone()));
+        let zone_name = zone
+            .as_ref()
+            .map(|zone| zone.zone().to_owned())
+            .or(saved.map(|(zone, _)| zone.clone()));
         let (mut labelled, mut workloads, mut pods) = (Vec::new(), Vec::new(), Vec::new());
         // Without a zone of Ursa, sidecars and labels are Kuma's.
         if zone.is_some() {
             let namespaces = cluster.list("", "namespaces", INJECTION)?;
-            labelled.extend(namespaces.iter().filter(|one| asks_for_sidecar(one) == Some(true)).map(|one| name(one).to_owned()));
+            labelled.extend(
+                namespaces
+                    .iter()
+                    .filter(|one| asks_for_sidecar(one) == Some(true))
+                    .map(|one| name(one).to_owned()),
+            );
             workloads.extend(cluster.list("", KINDS, "")?.into_iter().map(Workload));
-            pods.extend(live_pods(&cluster, "")?.into_iter().filter(|pod| pod["metadata"]["labels"][MANAGED_BY] != trial::MANAGER));
+            pods.extend(
+                live_pods(&cluster, "")?
+                    .into_iter()
+                    .filter(|pod| pod["metadata"]["labels"][MANAGED_BY] != trial::MANAGER),
+            );
         }
         let restarts = Restarts::plan(&workloads, &pods, false);
-        Ok(Self { cluster, zone_name, zone, global, labelled, restarts })
+        Ok(Self {
+            cluster,
+            zone_name,
+            zone,
+            global,
+            labelled,
+            restarts,
+        })
     }
 
     fn releases(&self) -> impl Iterator<Item = &Release> {
@@ -83,7 +102,8 @@ impl Removal {
         let unlabel = |namespace: &String| format!("# kubectl --context {context} label namespace {namespace} {INJECTION}-\n");
         let uninstall = |one: &Release| format!("# helm --kube-context {context} -n {} uninstall {}\n", one.namespace, one.name);
         let steps = self.labelled.iter().map(unlabel).chain([self.restarts.comments(&self.cluster)]);
-        steps.chain(self.releases().map(uninstall)).collect::<String>() + &format!("# Then Ursa's CRDs, Secrets and volumes in {context} are deleted.\n")
+        steps.chain(self.releases().map(uninstall)).collect::<String>()
+            + &format!("# Then Ursa's CRDs, Secrets and volumes in {context} are deleted.\n")
     }
 
     /// Removes the releases, and what Helm leaves. A namespace that `install` has not created stays.
@@ -97,9 +117,14 @@ impl Removal {
         for namespace in BTreeSet::from_iter(self.releases().map(|one| one.namespace.as_str()).chain([helm::NAMESPACE])) {
             let planes = "app.kubernetes.io/name in (ursa-zone,ursa-global)";
             let is_foreign = !cluster.list(namespace, KINDS, planes)?.is_empty();
-            require(!is_foreign, format!("Helm has not installed the control plane in {context}: remove it with the tool that has"))?;
+            require(
+                !is_foreign,
+                format!("Helm has not installed the control plane in {context}: remove it with the tool that has"),
+            )?;
             // A control plane that still runs would write its Secrets again.
-            until(context, timeout, || require(cluster.list(namespace, "pods", planes)?.is_empty(), "its control planes still run"))?;
+            until(context, timeout, || {
+                require(cluster.list(namespace, "pods", planes)?.is_empty(), "its control planes still run")
+            })?;
             let own = crds.lines().filter_map(|line| line.split_once(' '));
             let own = own.filter(|(crd, owner)| crd.ends_with(".kuma.io") && owner.trim() == namespace);
             let mut objects = Vec::from_iter(own.map(|(crd, _)| format!("crd/{crd}")));
@@ -108,7 +133,11 @@ impl Removal {
                 objects.push(itself);
             } else {
                 let all = cluster.list(namespace, "secrets,configmaps,persistentvolumeclaims,leases", "")?;
-                objects.extend(all.iter().filter(|one| is_data(one)).map(|one| format!("{}/{}", text(&one["kind"]), name(one))));
+                objects.extend(
+                    all.iter()
+                        .filter(|one| is_data(one))
+                        .map(|one| format!("{}/{}", text(&one["kind"]), name(one))),
+                );
             }
             if objects.is_empty() {
                 continue;
@@ -116,7 +145,11 @@ impl Removal {
             let objects = Vec::from_iter(objects.iter().map(String::as_str));
             cluster.delete(namespace, &objects)?;
             until(context, timeout, || {
-                let left = cluster.kubectl(namespace, &[&["get", "--ignore-not-found", "--output=name"], &objects[..]].concat(), "")?;
+                let left = cluster.kubectl(
+                    namespace,
+                    &[&["get", "--ignore-not-found", "--output=name"], &objects[..]].concat(),
+                    "",
+                )?;
                 require(left.trim().is_empty(), format!("Kubernetes still deletes {}", listed(left.lines())))
             })?;
         }
@@ -136,16 +169,29 @@ fn is_data(object: &Value) -> bool {
 
 /// Returns the policies that let calls pass while Pods lose their sidecars. Adds to `obstacles` what would break all the same.
 fn prepare(context: &Context, all: &[Removal], obstacles: &mut Vec<String>) -> Result<Vec<Value>> {
-    require(!context.addresses.is_empty(), "the global control plane is not known: run `ursactl login CONTEXT`")?;
-    all.iter().flat_map(|one| &one.zone).try_for_each(|zone| login::require_member(zone, context))?;
+    require(
+        !context.addresses.is_empty(),
+        "the global control plane is not known: run `ursactl login CONTEXT`",
+    )?;
+    all.iter()
+        .flat_map(|one| &one.zone)
+        .try_for_each(|zone| login::require_member(zone, context))?;
     let client = &mut Client::new(context)?;
     if all.iter().any(|one| one.global.is_some()) {
         let zones = client.list("/zones", usize::MAX)?;
-        let others = zones.iter().map(|zone| meta(zone).name).filter(|zone| all.iter().all(|one| one.zone_name.as_deref() != Some(*zone)));
-        obstacles.extend(others.map(|zone| format!("zone {zone} needs the global control plane: name its cluster too, or delete the zone")));
+        let others = zones
+            .iter()
+            .map(|zone| meta(zone).name)
+            .filter(|zone| all.iter().all(|one| one.zone_name.as_deref() != Some(*zone)));
+        obstacles
+            .extend(others.map(|zone| format!("zone {zone} needs the global control plane: name its cluster too, or delete the zone")));
     }
     let (online, meshes, mut policies) = (unlocked::online_zones(client)?, client.list("/meshes", usize::MAX)?, Vec::new());
-    for zone in all.iter().filter(|one| !one.restarts.workloads.is_empty()).flat_map(|one| &one.zone_name) {
+    for zone in all
+        .iter()
+        .filter(|one| !one.restarts.workloads.is_empty())
+        .flat_map(|one| &one.zone_name)
+    {
         obstacles.extend((!online.contains(zone)).then(|| format!("zone {zone} is not connected: `ursactl check` says why")));
         let scope = Scope { zone, namespace: "" };
         for mesh in meshes.iter().map(|mesh| meta(mesh).name) {
@@ -172,7 +218,10 @@ impl Uninstall {
         // The global control plane goes last.
         all.sort_by_key(|one| one.global.is_some());
         let homes = Vec::from_iter(all.iter().filter(|one| one.global.is_some()).map(|one| &one.cluster));
-        let is_removed = |context: &Context| all.iter().any(|one| context.forward.as_ref().is_some_and(|port| port.context == one.cluster.context));
+        let is_removed = |context: &Context| {
+            all.iter()
+                .any(|one| context.forward.as_ref().is_some_and(|port| port.context == one.cluster.context))
+        };
         let context = match homes.as_slice() {
             [] if is_removed(&current) || all.iter().all(|one| one.zone_name.is_none()) => None,
             [] => Some(current.clone()),
@@ -181,7 +230,11 @@ impl Uninstall {
                 Err(error) if error.exit() == Exit::NotFound => None,
                 context => Some(context?),
             },
-            _ => return Err(Error::usage("these clusters have several global control planes: uninstall one mesh at a time")),
+            _ => {
+                return Err(Error::usage(
+                    "these clusters have several global control planes: uninstall one mesh at a time",
+                ));
+            }
         };
         let mut obstacles = Vec::new();
         let prepared = context.as_ref().map(|context| prepare(context, &all, &mut obstacles)).transpose();
@@ -191,21 +244,35 @@ impl Uninstall {
         for Removal { cluster, restarts, .. } in &all {
             restarts.risks(cluster).iter().for_each(|risk| warn(risk));
             if context.is_none() && !restarts.workloads.is_empty() {
-                obstacles.push(format!("without the global control plane, calls in {} fail while Pods restart", cluster.context));
+                obstacles.push(format!(
+                    "without the global control plane, calls in {} fail while Pods restart",
+                    cluster.context
+                ));
             }
             if !restarts.other_pods.is_empty() {
                 let pods = listed(&restarts.other_pods);
-                obstacles.push(format!("no restart takes the proxy out of {pods} in {}: remove these Pods first", cluster.context));
+                obstacles.push(format!(
+                    "no restart takes the proxy out of {pods} in {}: remove these Pods first",
+                    cluster.context
+                ));
             }
         }
         obstacles.iter().for_each(|obstacle| warn(obstacle));
         if self.dry_run.is_on() {
             return print_data(&(unlocked::documents(&policies)? + &all.iter().map(Removal::comments).collect::<String>()));
         }
-        require(obstacles.is_empty() || self.force, "nothing was changed: follow the warnings, or accept them with --force")?;
+        require(
+            obstacles.is_empty() || self.force,
+            "nothing was changed: follow the warnings, or accept them with --force",
+        )?;
         let count: usize = all.iter().map(|one| one.restarts.workloads.len()).sum();
-        note(&format!("Workloads to restart without sidecars: {count}. They lose encryption, permissions, and calls to and from other zones."));
-        let question = format!("Delete Ursa with its policies, keys, volumes and backups from {}?", self.clusters.join(", "));
+        note(&format!(
+            "Workloads to restart without sidecars: {count}. They lose encryption, permissions, and calls to and from other zones."
+        ));
+        let question = format!(
+            "Delete Ursa with its policies, keys, volumes and backups from {}?",
+            self.clusters.join(", ")
+        );
         require(self.yes || confirm(&question, "--yes")?, "nothing was changed")?;
 
         if let Some(context) = context.as_ref().filter(|_| !policies.is_empty()) {
@@ -214,7 +281,13 @@ impl Uninstall {
                 written => written?,
             }
         }
-        for Removal { cluster, labelled, restarts, .. } in &all {
+        for Removal {
+            cluster,
+            labelled,
+            restarts,
+            ..
+        } in &all
+        {
             for namespace in labelled {
                 cluster.kubectl("", &["label", "namespace", namespace, &format!("{INJECTION}-")], "")?;
             }
@@ -233,7 +306,12 @@ impl Uninstall {
                 }
             }
         }
-        let logins = Vec::from_iter(saved.all().filter(|context| is_removed(context)).map(|context| context.name.clone()));
+        let logins = Vec::from_iter(
+            saved
+                .all()
+                .filter(|context| is_removed(context))
+                .map(|context| context.name.clone()),
+        );
         logins.iter().try_for_each(|name| saved.remove(name))
     }
 
@@ -241,14 +319,18 @@ impl Uninstall {
     fn forget(&self, context: &Context, zone: &str) -> Result<()> {
         let client = &mut Client::new(context)?;
         let path = format!("/zones/{}", part(zone));
-        until(&format!("the deletion of zone {zone}"), self.timeout, || match client.call(Method::DELETE, &path, None) {
-            Err(error) if error.exit() != Exit::NotFound => Err(error),
-            _ => Ok(()),
+        until(&format!("the deletion of zone {zone}"), self.timeout, || {
+            match client.call(Method::DELETE, &path, None) {
+                Err(error) if error.exit() != Exit::NotFound => Err(error),
+                _ => Ok(()),
+            }
         })?;
         for mesh in client.list("/meshes", usize::MAX)? {
             for collection in ["meshtlses", "meshtrafficpermissions"] {
                 let stored = unlocked::list(client, meta(&mesh).name, collection)?;
-                let opening = stored.iter().filter(|one| Scope::of(one).zone == zone && !label(one, UNLOCKED).is_empty());
+                let opening = stored
+                    .iter()
+                    .filter(|one| Scope::of(one).zone == zone && !label(one, UNLOCKED).is_empty());
                 let delete = Vec::from_iter(opening.map(unlocked::reference));
                 if !delete.is_empty() {
                     client.call(Method::POST, "/changesets", Some(&json!({"put": [], "delete": delete})))?;
@@ -256,12 +338,16 @@ impl Uninstall {
             }
         }
         let Some(port) = &context.forward else { return Ok(()) };
-        let Some(mut global) = Release::find(&Cluster::named(&port.context)?, helm::GLOBAL)? else { return Ok(()) };
+        let Some(mut global) = Release::find(&Cluster::named(&port.context)?, helm::GLOBAL)? else {
+            return Ok(());
+        };
         global.values["zones"] = items(&global.values["zones"]).iter().filter(|one| *one != zone).cloned().collect();
         global.forget_interruption()?;
         global.install()?;
         // Older Pods would make the Secret again.
         super::install::wait_for_pods(&global, self.timeout)?;
-        global.cluster.delete(&global.namespace, &[&format!("secret/{}-join-{zone}", global.name)])
+        global
+            .cluster
+            .delete(&global.namespace, &[&format!("secret/{}-join-{zone}", global.name)])
     }
 }

@@ -8,8 +8,8 @@
 # In:    PROGRAMS, the folder with the programs of Ursa, echo-workload among them; what build.sh made. CHECK=1: ends by itself.
 #        KUBECONFIGS="one two" takes clusters of yours, and this machine is the third zone: all three reach each other, kubectl, helm, curl and Go are
 #        there, and the clusters have the images IMAGE (localhost/ursa:VERSION) and SIDECAR (localhost/ursa-proxy:VERSION), and get SHELL_IMAGE
-#        (busybox:1). VALUES="--set a=b" are for the global. ROUNDS=20 new Pods show how soon they are called.
-#        CLUSTERS="1 2" are the numbers of the test clusters.
+#        (busybox:1). VALUES="--set a=b" are for `ursactl install`. ROUNDS=20 new Pods show how soon they are called.
+#        The names in the two files must differ. CLUSTERS="1 2" are the numbers of the test clusters.
 # Out:   OUT (target/demo-kubernetes): report.json, logs. Exit 0 if all was as it should be.
 #        log/calls-STEP-ZONE has the time and error of each failed call. After such a call, log/cluster-STEP-N has the events and the Pods' logs.
 # Note:  a cluster that has a mesh already is refused. In clusters that go on, all of it is removed at the end.
@@ -21,21 +21,22 @@ read -ra numbers <<<"${CLUSTERS:-1 2}"
 [ "$CHECK" != 0 ] || CHECK=
 [ "$KUBECONFIGS" ] || as_root "$@"
 programs=$(readlink -f "$1") envoy=$(readlink -f "$2") out=${3:-target/demo-kubernetes}
-for program in "$programs"/{global-cp,zone-cp,zone-ingress,dataplane,echo-workload} "$envoy"; do [ -x "$program" ] || die "$program is missing"; done
+for program in "$programs"/{global-cp,zone-cp,zone-ingress,dataplane,ursactl,echo-workload} "$envoy"; do [ -x "$program" ] || die "$program is missing"; done
 rm -rf "$out/data" "$out"/log/{calls,cluster}-*
 mkdir -p "$out"/{data,log}
 out=$(readlink -f "$out")
 source "$HERE/../../kubernetes/lib.sh"       # k, secret, web
 source "$HERE/../tell.sh"                    # its check takes the place of the one before
-charts=$HERE/../../charts
-NAMESPACE=ursa-global zone=ursa-system shop=shop
+NAMESPACE=ursa-system zone=ursa-system shop=shop
 machine=(env)                                # how a command is run on the machine that is a zone
 started=() processes=() installed=
 
 # --- Clusters and the machine -------------------------------------------------------------------------------------------
 
 kubectl() { "${machine[@]}" kubectl "$@"; }
-helm() { "${machine[@]}" helm "$@"; }
+ursactl() { KUBECONFIG=${clusters[0]}:${clusters[1]} "${machine[@]}" "$programs/ursactl" --config "$out/data/ursactl.yaml" "$@"; }
+# show ARGUMENTS: runs ursactl, and tells how long it took.
+show() { local since && since=$(now) && ursactl "$@" && did "ursactl ${*:1:3}" "$since"; }
 # on N COMMAND...: with cluster N, 1 or 2.
 on() { KUBECONFIG=${clusters[$1 - 1]} "${@:2}"; }
 definitions() { kubectl get crd -o name | grep '\.kuma\.io$' || true; }
@@ -92,15 +93,8 @@ run() {
 }
 
 uninstall() {
-  local n
-  for n in 2 1; do
-    (
-      on $n helm uninstall ursa -n "$zone" --ignore-not-found
-      on $n helm uninstall ursa -n "$NAMESPACE" --ignore-not-found
-      on $n kubectl delete namespace "$NAMESPACE" "$zone" "$shop" --ignore-not-found --wait
-      on $n definitions | KUBECONFIG=${clusters[$n - 1]} xargs -r "${machine[@]}" kubectl delete
-    ) >"$out/log/uninstall-$n" 2>&1 || true
-  done
+  for n in 1 2; do on $n kubectl delete namespace "$shop" --ignore-not-found; done
+  ursactl uninstall "${contexts[@]}" --yes --force
 }
 
 exec 3>&1 4>&2
@@ -112,7 +106,7 @@ finish() {
   [ "${reported:-}" ] || report demo-kubernetes || true
   for process in "${processes[@]}"; do kill -TERM -- "$process" 2>/dev/null || true; done
   for process in "${processes[@]}"; do timeout 8 tail --pid "$process" -f /dev/null || kill -KILL -- "-$process" 2>/dev/null || true; done
-  [ ! "$installed" ] || [ ${#started[@]} = 2 ] || uninstall
+  [ ! "$installed" ] || [ ${#started[@]} = 2 ] || uninstall >"$out/log/uninstall" 2>&1 || true
   [ "${machine[0]}" = env ] || no_vm
   [ ${#started[@]} = 0 ] || "$HERE/down.sh" "${started[@]}"
   [ "$failed" = 0 ] || exit 1
@@ -123,7 +117,7 @@ trap 'exit 130' INT TERM
 
 # --- 1 ------------------------------------------------------------------------------------------------------------------
 
-step "1. Two clusters and a machine, a global control plane of three nodes"
+step "1. Two clusters become the zones kube-1 and kube-2, with a global control plane of three nodes"
 go_for_tests -C "$HERE/../flux" build -o "$out/flux-apply" .
 [ "$KUBECONFIGS" ] || test_bed
 : "${SHELL_IMAGE:=busybox:1}"
@@ -131,73 +125,30 @@ read -ra clusters <<<"$KUBECONFIGS"
 [ ${#clusters[@]} = 2 ] || die "KUBECONFIGS names two files"
 export KUBECONFIG=${clusters[0]}
 for n in 1 2; do [ ! "$(on $n definitions)" ] || die "the cluster of ${clusters[$n - 1]} has a mesh already: take another one"; done
-installed=1
+installed=1 contexts=("$(on 1 kubectl config current-context)" "$(on 2 kubectl config current-context)")
 
-# global COMMAND [ARGUMENTS]
-global() {
-  # shellcheck disable=SC2086  # VALUES holds several words
-  helm "$1" ursa "$charts/ursa-global" -n "$NAMESPACE" --set "image.repository=${IMAGE%:*},image.tag=${IMAGE##*:},zones={kube-1,kube-2,vm}" \
-    --set api.service.type=LoadBalancer,storage.size=1Gi $VALUES "${@:2}" >>"$out/log/helm" 2>&1
-}
-# zone N COMMAND [ARGUMENTS]
-zone() {
-  on "$1" helm "$2" ursa "$charts/ursa-zone" -n "$zone" --set "controlPlane.zone=kube-$1,join.existingSecret=ursa-join-kube-$1" \
-    --set "image.repository=${IMAGE%:*},image.tag=${IMAGE##*:},dataPlane.image.repository=${SIDECAR%:*},dataPlane.image.tag=${SIDECAR##*:}" \
-    "${@:3}" >>"$out/log/helm" 2>&1
-}
 api() { "${machine[@]}" curl -sS --fail-with-body --max-time 20 --cacert "$out/data/$1.crt" -H "authorization: Bearer $(cat "$out/data/$1.token")" "${@:2}"; }
-# put CONTROL_PLANE KIND NAME <RESOURCE
-put() { api "$1" -X PUT -H "content-type: application/yaml" --data-binary @- "$([ "$1" = vm ] && echo https://localhost || echo "https://$address"):5682/meshes/default/$2/$3" >"$out/log/put" || { cat "$out/log/put"; false; }; }
-access() {
-  address=$(k get service ursa-global -o 'jsonpath={.status.loadBalancer.ingress[0].ip}{.status.loadBalancer.ingress[0].hostname}') && [ "$address" ] &&
-    secret ursa-admin-token ca.crt >"$out/data/global.crt" && secret ursa-admin-token token >"$out/data/global.token" && api global "https://$address:5682/meshes/default"
-}
-global_ready() { k rollout status statefulset/ursa-global --timeout 5s && [ "$(k get statefulset ursa-global -o 'jsonpath={.status.readyReplicas}')" = 3 ]; }
 has() { "${@:2}" | grep -q -- "$1"; }
 
-since=$(now)
-global install --create-namespace
-did "helm install ursa deploy/charts/ursa-global, in cluster 1" "$since"
-until_ok "its API answers" access
-until_ok "its three nodes are ready" global_ready
-put global meshidentities identity <<'YAML'
-type: MeshIdentity
-mesh: default
-name: identity
-spec:
-  selector: { dataplane: { matchLabels: {} } }
-  provider: { type: Bundled, bundled: { insecureAllowSelfSigned: true, autogenerate: { enabled: true } } }
+# shellcheck disable=SC2086  # VALUES holds several words
+show install "kube-1=${contexts[0]}" "kube-2=${contexts[1]}" --set "image.repository=${IMAGE%:*},image.tag=${IMAGE##*:}" \
+  --set "dataPlane.image.repository=${SIDECAR%:*},dataPlane.image.tag=${SIDECAR##*:}" --set 'zones={vm},api.service.type=LoadBalancer,storage.size=1Gi' $VALUES
+address=$(k get service ursa-global -o 'jsonpath={.status.loadBalancer.ingress[0].ip}{.status.loadBalancer.ingress[0].hostname}')
+secret ursa-admin-token ca.crt >"$out/data/global.crt"
+secret ursa-admin-token token >"$out/data/global.token"
+# From step 4 on, the first cluster may change timeouts and faults at the global control plane.
+ursactl apply -f - >/dev/null <<'YAML'
+{ type: AccessRole, name: git, rules: [{ types: [MeshTimeout, MeshFaultInjection], access: [CREATE, UPDATE, DELETE] }] }
+---
+{ type: AccessRoleBinding, name: git, subjects: [{ type: User, name: git }], roles: [git] }
 YAML
+ursactl token user --name git --valid-for 24h >"$out/data/git.token"
+k create secret generic ursa-global-api --from-literal "address=ursa-global.$NAMESPACE.svc:5682" \
+  --from-file "ca.crt=$out/data/global.crt" --from-file "token=$out/data/git.token" >/dev/null
 
 # --- 2 ------------------------------------------------------------------------------------------------------------------
 
-step "2. Three zones: cluster 1 is kube-1, cluster 2 is kube-2, the machine is vm"
-for name in kube-1 kube-2 vm; do until_ok "the global has made the Secret ursa-join-$name" k get secret "ursa-join-$name"; done
-# The first cluster may change timeouts and faults at the global control plane.
-token_for_git() {
-  local post=(api global -H 'content-type: application/json')
-  "${post[@]}" "https://$address:5682/changesets" -o "$out/log/put" -d '[
-    {"type": "AccessRole", "name": "git", "rules": [{"types": ["MeshTimeout", "MeshFaultInjection"], "access": ["CREATE", "UPDATE", "DELETE"]}]},
-    {"type": "AccessRoleBinding", "name": "git", "subjects": [{"type": "User", "name": "git"}], "roles": ["git"]}]'
-  "${post[@]}" "https://$address:5682/tokens/user" -o "$out/data/git.token" -d '{"name": "git", "groups": [], "validFor": "24h"}'
-  kubectl -n "$zone" create secret generic ursa-global-api --from-literal "address=ursa-global.$NAMESPACE.svc:5682" \
-    --from-file "ca.crt=$out/data/global.crt" --from-file "token=$out/data/git.token" >/dev/null
-}
-install_zone() {
-  on "$1" kubectl create namespace "$zone" >/dev/null
-  k get secret "ursa-join-kube-$1" -o yaml | sed "s/namespace: .*/namespace: $zone/" | on "$1" kubectl apply -f - >/dev/null
-  if [ "$1" = 1 ]; then
-    token_for_git
-    zone 1 install --set globalObjects.existingSecret=ursa-global-api
-  else
-    zone "$1" install
-  fi
-}
-since=$(now) jobs=()
-for n in 1 2; do install_zone $n & jobs+=($!); done
-for n in "${jobs[@]}"; do wait "$n"; done
-did "helm install ursa deploy/charts/ursa-zone, in each cluster" "$since"
-
+step "2. The machine becomes the zone vm, and the applications get sidecars"
 for key in address ca.crt token; do secret ursa-join-vm $key >"$out/data/join-$key"; done
 ip=$("${machine[@]}" ip -o route get "$(getent ahostsv4 "$address" | awk '{ print $1; exit }')" | sed 's/.* src \([^ ]*\).*/\1/')
 cat >"$out/data/zone.yaml" <<YAML
@@ -242,13 +193,12 @@ until_ok "its zone ingress is ready" "${machine[@]}" curl -sSf http://127.0.0.1:
 until_ok "its workload billing has a sidecar" "${machine[@]}" curl -sSf http://127.0.0.1:9903/ready
 if [ "${machine[0]}" = ip ]; then "${machine[@]}" "$programs/dataplane" transparent-proxy dns on >>"$out/log/redirect" 2>&1; fi
 
-for n in 1 2; do until_ok "zone kube-$n is ready, and its ingress" on $n kubectl -n "$zone" rollout status deployment --timeout 5s; done
 for n in 1 2; do
   on $n kubectl create namespace "$shop" >/dev/null
-  on $n kubectl label namespace "$shop" kuma.io/sidecar-injection=enabled >/dev/null
   web kube-$n | on $n kubectl -n "$shop" apply -f - >/dev/null
+  until_ok "web runs in kube-$n" on $n kubectl -n "$shop" rollout status deployment/web --timeout 5s
 done
-for n in 1 2; do until_ok "the Pods of web in kube-$n are ready, with their sidecars" on $n kubectl -n "$shop" rollout status deployment/web --timeout 5s; done
+show add "kube-1/$shop" "kube-2/$shop"
 
 # workload NAME READINESS_PORT LABELS INBOUNDS: one more sidecar on the machine, which only takes calls.
 workload() {
@@ -288,30 +238,15 @@ pairs() {
   check "$2" "all calls from zone to zone are $1" true
 }
 
-step "3. Calls by name, and a permission"
-pairs 403 "without a permission nobody may call"
-cat >"$out/data/permission.yaml" <<YAML
-apiVersion: kuma.io/v1alpha1
-kind: MeshTrafficPermission
-metadata: { name: shop-and-billing, namespace: $zone, labels: { kuma.io/mesh: default } }
-spec:
-  rules:
-    - default:
-        allow:
-          - spiffeID: { type: Exact, value: spiffe://default.kube-1.mesh.local/ns/$shop/sa/default }
-          - spiffeID: { type: Exact, value: spiffe://default.kube-2.mesh.local/ns/$shop/sa/default }
-          - spiffeID: { type: Exact, value: spiffe://default.vm.mesh.local/workload/billing }
-YAML
-# Each zone decides who may call its services.
-for n in 1 2; do
-  since=$(now)
-  on $n kubectl apply -f "$out/data/permission.yaml" >/dev/null
-  did "kubectl apply -f permission.yaml, in kube-$n" "$since"
-done
-since=$(now)
-{ printf 'type: MeshTrafficPermission\nmesh: default\nname: shop-and-billing\nlabels: { kuma.io/origin: zone }\n' && sed -n '/^spec:/,$p' "$out/data/permission.yaml"; } | put vm meshtrafficpermissions shop-and-billing
-did "the same by PUT in zone vm, which has no kubectl" "$since"
-pairs 200 "with it they may"
+step "3. Calls by name, and permissions"
+until_ok "without a permission nobody may call the machine" has "HTTP/1.1 403" call kube-1 vm
+show allow "web.$shop" billing
+pairs 200 "with it they may, and $shop is not locked yet"
+show lock "$shop" --yes --bake 10s
+pairs 200 "the callers that were seen still pass"
+check "another caller does not" "web has never called its own zone" has "HTTP/1.1 403" call kube-1 kube-1
+# The later steps add services, which all may call.
+ursactl apply --wait -f - >/dev/null <<<'{type: MeshTrafficPermission, name: all, spec: {rules: [{default: {allow: [{spiffeID: {type: Prefix, value: "spiffe://default."}}]}}]}}'
 
 # A service that has no Pod yet, and is called all the time.
 web late | sed 's/: web\b/: late/g; s/replicas: .*/replicas: 0/' | on 2 kubectl -n "$shop" apply -f - >/dev/null
@@ -369,7 +304,7 @@ check_calls() {
 }
 uid() { k get pod "$1" -o 'jsonpath={.metadata.uid}'; }
 is_back() { [ "$(uid "$1")" != "$2" ] && k wait --for condition=Ready "pod/$1" --timeout 5s; }
-active() { on 1 kubectl -n "$zone" get lease ursa-zone-cp -o 'jsonpath={.spec.holderIdentity}'; }
+active() { on 1 kubectl -n "$zone" get lease kube-1-zone-cp -o 'jsonpath={.spec.holderIdentity}'; }
 stands_in() { local now; now=$(active) && [ "$now" ] && [ "$now" != "$1" ]; }
 
 step "4. Control planes are lost and upgraded, under constant calls in all directions"
@@ -380,13 +315,8 @@ until_ok "a Pod of the global is killed: it is back" is_back ursa-global-0 "$bef
 before=$(active)
 on 1 kubectl -n "$zone" delete pod "$before" --grace-period 0 --force >/dev/null 2>&1
 until_ok "the active control plane of zone kube-1 is killed: another one is active" stands_in "$before"
-since=$(now)
-global upgrade --set podAnnotations.demo=upgraded &
-zone 2 upgrade --set podAnnotations.demo=upgraded
-wait $!
-did "helm upgrade of the global and of zone kube-2, with new Pods" "$since"
-until_ok "zone kube-2 runs in them" on 2 kubectl -n "$zone" rollout status deployment --timeout 5s
-until_ok "the nodes of the global run in them, one after the other" global_ready
+# New values give all control planes new Pods.
+show install kube-1 kube-2 --set podAnnotations.demo=upgraded --set kube-1:globalObjects.existingSecret=ursa-global-api
 stop_calls
 for from in "${zones[@]}"; do check_calls 4 "no call from $from fails" "$results-$from"; done
 
@@ -416,12 +346,10 @@ cat <<TEXT
    $in curl $(url vm kube-1)
    $in kubectl --kubeconfig ${clusters[1]} -n $shop exec deploy/web -c app -- wget -q -O- $(url kube-2 vm)
 
- take the permission away, and give it back
-   $in kubectl --kubeconfig ${clusters[0]} delete -f $out/data/permission.yaml
-   $in kubectl --kubeconfig ${clusters[0]} apply -f $out/data/permission.yaml
-
- zones, resources, proxies, at the global control plane
-   $in curl -sS --cacert $out/data/global.crt -H "Authorization: Bearer \$(cat $out/data/global.token)" https://$address:5682/zones/_overview
+ take a permission away, and give it back
+   export KUBECONFIG=${clusters[0]} URSACTL_CONFIG=$out/data/ursactl.yaml
+   $in $programs/ursactl deny billing web.$shop
+   $in $programs/ursactl allow billing web.$shop
 TEXT
 sleep infinity &
 wait $!

@@ -217,7 +217,9 @@ fn chains(chain: FilterChain, is_open: bool) -> Vec<FilterChain> {
         Handler::Tcp(tcp) => {
             tcp.permissions = None;
             // The zone's ingress checks no certificate, so anybody who reaches it could come here. An HTTP port refuses TLS anyway.
-            others.filters.push(Extension::new("envoy.filters.network.rbac", MESH_SNI, |regex| encode::refuse_server_names(regex)));
+            others.filters.push(Extension::new("envoy.filters.network.rbac", MESH_SNI, |regex| {
+                encode::refuse_server_names(regex)
+            }));
         }
     }
     let of_mesh = FilterChain { of_mesh: true, ..chain };

@@ -279,7 +279,7 @@ impl OneZone {
             backend,
             http,
             tcp,
- sql,
+            sql,
             proxies: vec!["frontend-1", "backend-1"],
         };
         out.push().await;

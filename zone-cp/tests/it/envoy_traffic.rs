@@ -173,7 +173,11 @@ async fn tls_1_2_and_plain_calls_are_refused_until_a_policy_allows_them() {
     );
     // The application's own TLS passes, and gets its echo. With a name that the zone's ingress forwards, it does not.
     let sql = format!("{}:{}", it.a.backend_east, it.sql);
-    let is_echo = async || handshake_error(&sql, "backend.test").await.is_some_and(|error| !matches!(error, Error::InvalidCertificate(_)));
+    let is_echo = async || {
+        handshake_error(&sql, "backend.test")
+            .await
+            .is_some_and(|error| !matches!(error, Error::InvalidCertificate(_)))
+    };
     ursa_test_kit::wait::until("the TCP port is open", is_echo).await;
     for sni in ["sni.msvc.default.east.backend.sql", "a1.SNI.mzsvc.default.backend.sql.east.via"] {
         assert_eq!(handshake_error(&sql, sni).await, None, "{sni}");

@@ -1,4 +1,5 @@
 //! Tests that take minutes, or need a special cluster. `make nightly` runs them.
+mod first_hour;
 pub mod neighbours;
 mod production;
 mod reports;

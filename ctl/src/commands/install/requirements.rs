@@ -18,7 +18,10 @@ pub(super) fn all(results: impl IntoIterator<Item = Result<()>>) -> Result<()> {
 /// Checks that Helm has `--labels` and `--dry-run=server`.
 pub(super) fn of_helm() -> Result<()> {
     let version = run("helm", &["version", "--short"], "")?;
-    require(major_minor(&version) >= (3, 13), format!("Helm is {}: install 3.13 or newer", version.trim()))
+    require(
+        major_minor(&version) >= (3, 13),
+        format!("Helm is {}: install 3.13 or newer", version.trim()),
+    )
 }
 
 /// Checks that a cluster responds and that the user administers it. Returns an ID that tells it from other clusters.
@@ -26,11 +29,21 @@ pub(super) fn of_cluster(cluster: &Cluster) -> Result<String> {
     let context = &cluster.context;
     let version = parse(&cluster.kubectl("", &["get", "--raw=/version"], "")?)?;
     let version = text(&version["gitVersion"]);
-    require(major_minor(version) >= (1, 30), format!("{context} runs Kubernetes {version}: upgrade it to 1.30 or newer"))?;
+    require(
+        major_minor(version) >= (1, 30),
+        format!("{context} runs Kubernetes {version}: upgrade it to 1.30 or newer"),
+    )?;
     let right = json!({"verb": "create", "group": "rbac.authorization.k8s.io", "resource": "clusterrolebindings"});
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": {"resourceAttributes": right}});
-    let answer = parse(&cluster.kubectl("", &["create", "--validate=false", "--output=json", "--filename=-"], &review.to_string())?)?;
-    require(answer["status"]["allowed"] == true, format!("you may not create ClusterRoleBindings in {context}: ask for the role cluster-admin"))?;
+    let answer = parse(&cluster.kubectl(
+        "",
+        &["create", "--validate=false", "--output=json", "--filename=-"],
+        &review.to_string(),
+    )?)?;
+    require(
+        answer["status"]["allowed"] == true,
+        format!("you may not create ClusterRoleBindings in {context}: ask for the role cluster-admin"),
+    )?;
     Ok(text(&cluster.get("", "namespace/kube-system")?["metadata"]["uid"]).to_owned())
 }
 
@@ -51,8 +64,13 @@ pub(super) fn of_release(release: &Release) -> Result<()> {
     }
     let (context, names) = (&cluster.context, Vec::from_iter(classes.iter().map(name)));
     Err(match text(&class) {
-        "" if names.is_empty() => Error::failed(format!("{context} has no StorageClass: add one, or name a cluster with volumes first")),
-        "" => Error::failed(format!("{context} has no default StorageClass: add --set storage.class={}", names.join(" or "))),
+        "" if names.is_empty() => Error::failed(format!(
+            "{context} has no StorageClass: add one, or name a cluster with volumes first"
+        )),
+        "" => Error::failed(format!(
+            "{context} has no default StorageClass: add --set storage.class={}",
+            names.join(" or ")
+        )),
         class => unknown(&format!("{context} has no StorageClass"), class, &names),
     })
 }

@@ -55,10 +55,17 @@ fn container(name: &str, image: &str) -> Value {
 
 impl<'a> Trial<'a> {
     pub(super) fn new(zones: Vec<&'a Release>, timeout: Duration) -> Result<Self> {
-        let trial = Self { zones, namespace: format!("ursa-trial-{:04x}", rand::random::<u16>()), timeout };
+        let trial = Self {
+            zones,
+            namespace: format!("ursa-trial-{:04x}", rand::random::<u16>()),
+            timeout,
+        };
         for Release { cluster, .. } in &trial.zones {
             cluster.create_namespace(&trial.namespace, MANAGER)?;
-            cluster.apply(&trial.namespace, &json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "trial"}}))?;
+            cluster.apply(
+                &trial.namespace,
+                &json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "trial"}}),
+            )?;
         }
         Ok(trial)
     }
@@ -68,12 +75,19 @@ impl<'a> Trial<'a> {
         let (cluster, secrets) = (&release.cluster, release.value("/image/pullSecrets"));
         for name in items(&secrets).iter().map(|one| text(&one["name"])) {
             let secret = release.secret(name)?;
-            require(!secret.is_null(), format!("{}: create the Secret {name} in the namespace {}", cluster.context, release.namespace))?;
+            require(
+                !secret.is_null(),
+                format!(
+                    "{}: create the Secret {name} in the namespace {}",
+                    cluster.context, release.namespace
+                ),
+            )?;
             cluster.copy_secret(&self.namespace, &secret)?;
         }
         let mut security = json!({"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
         // OpenShift chooses the user.
-        if cluster.get("", &format!("namespace/{}", self.namespace))?["metadata"]["annotations"]["openshift.io/sa.scc.uid-range"].is_null() {
+        if cluster.get("", &format!("namespace/{}", self.namespace))?["metadata"]["annotations"]["openshift.io/sa.scc.uid-range"].is_null()
+        {
             security["runAsUser"] = json!(USER);
         }
         let spec = json!({
@@ -81,13 +95,22 @@ impl<'a> Trial<'a> {
             "nodeSelector": release.value("/nodeSelector"), "tolerations": release.value("/tolerations"), "imagePullSecrets": secrets,
             "containers": containers,
         });
-        Ok(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name, MANAGED_BY: MANAGER}}, "spec": spec}))
+        Ok(
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name, MANAGED_BY: MANAGER}}, "spec": spec}),
+        )
     }
 
     /// Tests that a cluster can run a release.
     pub(super) fn test(&self, release: &Release) -> Result<()> {
-        print_step(&format!("{}: testing the cluster for the chart {}\n", release.cluster.context, release.chart))?;
-        requirements::all([self.test_images(release), self.test_capabilities(release), self.test_load_balancer(release)])
+        print_step(&format!(
+            "{}: testing the cluster for the chart {}\n",
+            release.cluster.context, release.chart
+        ))?;
+        requirements::all([
+            self.test_images(release),
+            self.test_capabilities(release),
+            self.test_load_balancer(release),
+        ])
     }
 
     /// Runs each image once. Its default command prints a help text.
@@ -120,15 +143,25 @@ impl<'a> Trial<'a> {
         }
         let mut init = container("kuma-init", &image(release, "/dataPlane/image"));
         init["securityContext"]["capabilities"]["add"] = json!(["NET_ADMIN", "NET_RAW"]);
-        let created = release.cluster.dry_run(&self.namespace, &self.pod(release, "capabilities", &[init])?);
-        created.map(drop).map_err(|error| advised(Error::failed(format!("{error} (a Pod with NET_ADMIN)"))))
+        let created = release
+            .cluster
+            .dry_run(&self.namespace, &self.pod(release, "capabilities", &[init])?);
+        created
+            .map(drop)
+            .map_err(|error| advised(Error::failed(format!("{error} (a Pod with NET_ADMIN)"))))
     }
 
     /// Tests that the cluster has a controller of load balancers, if other clusters need one to reach the release.
     fn test_load_balancer(&self, release: &Release) -> Result<()> {
-        let (key, place) = if release.chart == helm::GLOBAL { ("kds", "global") } else { ("ingress", release.zone()) };
+        let (key, place) = if release.chart == helm::GLOBAL {
+            ("kds", "global")
+        } else {
+            ("ingress", release.zone())
+        };
         let value = |field: &str| release.value(&format!("/{key}/{field}"));
-        let is_custom = ["address", "relay", "service/loadBalancerClass"].iter().any(|field| !text(&value(field)).is_empty());
+        let is_custom = ["address", "relay", "service/loadBalancerClass"]
+            .iter()
+            .any(|field| !text(&value(field)).is_empty());
         if self.zones.len() == 1 || is_custom || value("enabled") == false || value("service/type") != "LoadBalancer" {
             return Ok(());
         }
@@ -144,10 +177,16 @@ impl<'a> Trial<'a> {
         // Without a selector, the Service leads nowhere.
         let metadata = json!({"name": key, "annotations": value("service/annotations")});
         let spec = json!({"type": "LoadBalancer", "ports": [{"port": value("service/port")}]});
-        cluster.apply(&self.namespace, &json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}))?;
+        cluster.apply(
+            &self.namespace,
+            &json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}),
+        )?;
         let service = format!("service/{key}");
         let served = until(context, self.timeout.min(REACTION), || {
-            require(is_served(&cluster.get(&self.namespace, &service)?), "a trial Service has no load balancer")
+            require(
+                is_served(&cluster.get(&self.namespace, &service)?),
+                "a trial Service has no load balancer",
+            )
         });
         cluster.delete(&self.namespace, &[&service])?;
         served.map_err(|_| {
@@ -172,7 +211,11 @@ impl<'a> Trial<'a> {
 
     fn call_in_a_ring(&self) -> Result<()> {
         let next = self.zones.iter().cycle().skip(1);
-        let pairs = self.zones.iter().zip(next).map(|(from, to)| (*from, if to.value("/ingress/enabled") == true { *to } else { *from }));
+        let pairs = self
+            .zones
+            .iter()
+            .zip(next)
+            .map(|(from, to)| (*from, if to.value("/ingress/enabled") == true { *to } else { *from }));
         let pairs: Vec<(&Release, &Release)> = pairs.collect();
         for (from, to) in &pairs {
             self.start(from, to.zone())?;
@@ -181,14 +224,23 @@ impl<'a> Trial<'a> {
             until(&format!("a Pod with a sidecar in {}", cluster.context), self.timeout, || {
                 let pod = cluster.get(&self.namespace, "pod/trial")?;
                 let problem = || pod_problem(&pod).or_else(|| last_warning(cluster, &self.namespace, "trial"));
-                is_ready(&pod).then_some(()).ok_or_else(|| Error::failed(problem().unwrap_or("it starts".to_owned())))
+                is_ready(&pod)
+                    .then_some(())
+                    .ok_or_else(|| Error::failed(problem().unwrap_or("it starts".to_owned())))
             })?;
         }
         for (from, to) in pairs {
-            let port = ClusterPort { context: from.cluster.context.clone(), namespace: self.namespace.clone(), object: "pod/trial".to_owned(), port: 8081 };
+            let port = ClusterPort {
+                context: from.cluster.context.clone(),
+                namespace: self.namespace.clone(),
+                object: "pod/trial".to_owned(),
+                port: 8081,
+            };
             let (from, to) = (from.zone(), to.zone());
             let id = until(&format!("a call from {from} to {to}"), self.timeout, || {
-                let advice = format!("Pods of {from} must reach the load balancer of {to}; --set {to}:ingress.address=HOST:PORT names another address");
+                let advice = format!(
+                    "Pods of {from} must reach the load balancer of {to}; --set {to}:ingress.address=HOST:PORT names another address"
+                );
                 caller_id(&port.local_address()?).map_err(|error| Error::failed(format!("{error}. {advice}")))
             })?;
             port.reset();
@@ -201,14 +253,26 @@ impl<'a> Trial<'a> {
     fn start(&self, zone: &Release, target: &str) -> Result<()> {
         let config = include_str!("trial-call.yaml").replace("$TARGET", &format!("trial.{}.svc.{target}.mesh.local", self.namespace));
         let mut app = container("app", &image(zone, "/dataPlane/image"));
-        app["command"] = json!(["envoy", "--disable-hot-restart", "--concurrency", "1", "--log-level", "error", "--config-yaml", config]);
+        app["command"] = json!([
+            "envoy",
+            "--disable-hot-restart",
+            "--concurrency",
+            "1",
+            "--log-level",
+            "error",
+            "--config-yaml",
+            config
+        ]);
         app["env"] = json!([{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}]);
         app["readinessProbe"] = json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 3});
         let mut pod = self.pod(zone, "trial", &[app])?;
         pod["metadata"]["labels"][INJECTION] = json!("enabled");
         let spec = json!({"selector": {"app": "trial"}, "ports": [{"port": 80, "targetPort": 8080, "appProtocol": "http"}]});
         let cluster = &zone.cluster;
-        cluster.apply(&self.namespace, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "trial"}, "spec": spec}))?;
+        cluster.apply(
+            &self.namespace,
+            &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "trial"}, "spec": spec}),
+        )?;
         until(&format!("the webhooks of {}", cluster.context), self.timeout.min(REACTION), || {
             require(has_sidecar(&cluster.dry_run(&self.namespace, &pod)?), "a Pod gets no sidecar")?;
             cluster.apply(&self.namespace, &pod)
@@ -223,7 +287,11 @@ fn caller_id(address: &str) -> std::io::Result<String> {
     stream.write_all(b"GET / HTTP/1.1\r\nhost: trial\r\n\r\n")?;
     let lines = BufReader::new(stream.take(64 * 1024)).lines().map_while(std::io::Result::ok);
     let headers = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
-    let id = headers.iter().find_map(|line| line.strip_prefix("caller:")?.split(';').find_map(|field| field.strip_prefix("URI=")));
+    let id = headers.iter().find_map(|line| {
+        line.strip_prefix("caller:")?
+            .split(';')
+            .find_map(|field| field.strip_prefix("URI="))
+    });
     id.map(str::to_owned).ok_or_else(|| match headers.first() {
         Some(status) => std::io::Error::other(format!("it gets {status}, and no identity")),
         None => std::io::Error::other("it gets no response"),

@@ -31,7 +31,8 @@ impl Flags {
         let mut flags = Vec::new();
         for value in &self.values {
             let parts = value.split_once(':');
-            let (place, file) = parts.ok_or_else(|| Error::usage(format!("--values: write global:{value}, zones:{value} or ZONE:{value}")))?;
+            let (place, file) =
+                parts.ok_or_else(|| Error::usage(format!("--values: write global:{value}, zones:{value} or ZONE:{value}")))?;
             flags.extend(is_meant(place)?.then(|| format!("--values={file}")));
         }
         if let Some(registry) = self.registry.as_deref().map(|registry| registry.trim_end_matches('/')) {
@@ -39,7 +40,13 @@ impl Flags {
             flags.extend(is_meant("zones")?.then(|| format!("--set=dataPlane.image.repository={registry}/ursa-proxy")));
         }
         let charts = [helm::GLOBAL, helm::ZONE].map(helm::defaults);
-        let keys = Vec::from_iter(charts.iter().filter_map(|values| values.as_object()).flatten().map(|(key, _)| key.as_str()));
+        let keys = Vec::from_iter(
+            charts
+                .iter()
+                .filter_map(|values| values.as_object())
+                .flatten()
+                .map(|(key, _)| key.as_str()),
+        );
         for value in &self.set {
             let key = value.split(['.', '=', '[']).next().unwrap_or_default();
             let (applies, value) = match value.split_once(':').filter(|_| key.contains(':')) {
@@ -62,12 +69,21 @@ mod tests {
 
     /// Returns whether the global control plane, east and west get a value.
     fn receivers(value: &str) -> Result<Vec<bool>> {
-        let (flags, cluster) = (Flags { set: vec![value.to_owned()], ..Flags::default() }, Cluster { context: String::new() });
+        let (flags, cluster) = (
+            Flags {
+                set: vec![value.to_owned()],
+                ..Flags::default()
+            },
+            Cluster { context: String::new() },
+        );
         let gets = |(chart, zone): (&'static str, &str)| {
             let release = Release::planned(&cluster, chart, zone, json!({"controlPlane": {"zone": zone}}));
             Ok(!flags.for_release(&release, &["east".to_owned(), "west".to_owned()])?.is_empty())
         };
-        [(helm::GLOBAL, ""), (helm::ZONE, "east"), (helm::ZONE, "west")].into_iter().map(gets).collect()
+        [(helm::GLOBAL, ""), (helm::ZONE, "east"), (helm::ZONE, "west")]
+            .into_iter()
+            .map(gets)
+            .collect()
     }
 
     #[test]
@@ -77,7 +93,12 @@ mod tests {
         assert_eq!(receivers("cni.enabled=true").unwrap(), [false, true, true]);
         assert_eq!(receivers("west:ingress.address=a:1").unwrap(), [false, false, true]);
         for (value, meant) in [("storgae.size=1", "storage"), ("wets:cni.enabled=true", "west")] {
-            assert!(receivers(value).unwrap_err().to_string().ends_with(&format!("did you mean {meant:?}?")));
+            assert!(
+                receivers(value)
+                    .unwrap_err()
+                    .to_string()
+                    .ends_with(&format!("did you mean {meant:?}?"))
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use ursa_model::{
     Kind,
     kind::dataplane::{Inbound, Networking},
-labels::{K8S_NAMESPACE, ZONE},
+    labels::{K8S_NAMESPACE, ZONE},
 };
 use ursa_policy::Policy;
 
@@ -19,7 +19,10 @@ use super::{
     ports::Port,
     survey::{Proxy, Survey, rank},
 };
-use crate::{Code, Subject, suggest::{FOR_OUTSIDE, UNLOCKED}, Finding, Verdict, hidden_zones, listed};
+use crate::{
+    Code, Finding, Subject, Verdict, hidden_zones, listed,
+    suggest::{FOR_OUTSIDE, UNLOCKED},
+};
 
 const TRUSTS_LOOPBACK: &str = "Some applications trust local callers, such as Redis without a password: make sure that yours do not";
 
@@ -77,7 +80,10 @@ pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
     let remedy = match (policy.resource.label(UNLOCKED), namespace) {
         (Some(FOR_OUTSIDE), Some(namespace)) => format!("Run `ursactl lock {namespace} --strict`"),
         (Some(_), Some(namespace)) => {
-            let message = format!("spec.rules lets everybody in: {namespace} is not locked in {}", zone.unwrap_or("any zone"));
+            let message = format!(
+                "spec.rules lets everybody in: {namespace} is not locked in {}",
+                zone.unwrap_or("any zone")
+            );
             let advice = format!("Run `ursactl lock {namespace}` when its callers have called. {TRUSTS_LOOPBACK}");
             let finding = Finding::new(Verdict::Warning, message, advice).code(Code::NamespaceUnlocked);
             found.push(finding.about(Subject::of(&policy.resource)));

@@ -535,7 +535,10 @@ fn check_warns_until_a_namespace_is_locked() {
     let target = json!({"kind": "Dataplane", "labels": {K8S_NAMESPACE: "shop", "kuma.io/zone": "east"}});
     let spec = json!({"targetRef": target, "rules": [{"default": {"mode": "Permissive"}}]});
     mesh.store(Kind::MeshTLS, "open", plain(&[("ursa.io/unlocked", "recording")]), spec.clone());
-    one(&checked(&mesh, "plain-text"), &["Warning", "shop is not locked in east", "`ursactl lock shop`"]);
+    one(
+        &checked(&mesh, "plain-text"),
+        &["Warning", "shop is not locked in east", "`ursactl lock shop`"],
+    );
     mesh.store(Kind::MeshTLS, "open", plain(&[("ursa.io/unlocked", "outside")]), spec);
     none(&checked(&mesh, "plain-text"));
 }

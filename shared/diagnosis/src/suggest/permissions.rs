@@ -23,7 +23,7 @@ use ursa_model::{
 use ursa_policy::{Backend, Matched, Parsed, select::is_shadow};
 use ursa_traffic::{Callee, ledger::Flow};
 
-use super::{FOR_OUTSIDE, UNLOCKED, Suggestion, Suggestions, Unused, called, callee, policy};
+use super::{FOR_OUTSIDE, Suggestion, Suggestions, UNLOCKED, Unused, called, callee, policy};
 use crate::{
     connected::Connections,
     inspect::{selected, serves_port},
@@ -76,7 +76,9 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
                 skipped.insert(format!("zone {} has too many edges: some calls are not known by name", from.zone))
             }
             None => skipped.insert(format!("{to} does not exist any more")),
-            Some(_) if flow.identities.is_empty() && !from.is_outside() => skipped.insert(format!("{from} in {} calls {to} without an identity", from.zone)),
+            Some(_) if flow.identities.is_empty() && !from.is_outside() => {
+                skipped.insert(format!("{from} in {} calls {to} without an identity", from.zone))
+            }
             Some(backend) => {
                 entrances.add(&backend, flow);
                 continue;
@@ -85,7 +87,13 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
     }
     let mut found = Suggestions {
         unused: unused(state, &entrances.found),
-        outside: Some(entrances.found.iter().filter_map(|(port, entrance)| entrance.keep_open(state, port)).collect()),
+        outside: Some(
+            entrances
+                .found
+                .iter()
+                .filter_map(|(port, entrance)| entrance.keep_open(state, port))
+                .collect(),
+        ),
         ..Suggestions::default()
     };
     for (port, entrance) in &entrances.found {
@@ -155,7 +163,7 @@ impl Entrances<'_> {
                 .collect(),
             is_egress: false,
             callers: BTreeMap::new(),
-outside: None,
+            outside: None,
         }
     }
 
@@ -175,7 +183,7 @@ outside: None,
             proxies: self.egresses.iter().filter_map(with_listener).collect(),
             is_egress: true,
             callers: BTreeMap::new(),
-outside: None,
+            outside: None,
         }
     }
 }

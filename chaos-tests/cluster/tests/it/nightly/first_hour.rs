@@ -1,0 +1,159 @@
+//! Runs the commands of `docs/start/clusters.md` in two empty clusters, while a Traefik without a sidecar calls the example.
+//!
+//! `make test-first-hour` provides kubectl's contexts `east` and `west`, the folder `WORK`, and the platform's `VALUES` and `ZONE_VALUES`.
+use std::fs;
+
+use tokio::time::Instant;
+use ursa_test_kit::cluster::{Command, setting};
+
+/// Answers the questions of the page's commands, and gives `install` the values of the test clusters.
+const PRELUDE: &str = r#"exec 2>&1; set -eo pipefail; cd "$WORK"; export URSACTL_CONFIG=$WORK/config.yaml
+ursactl() {
+  case $1 in
+    install) command ursactl install --set replicas=1 --set image.tag=test --set dataPlane.image.tag=test $VALUES $ZONE_VALUES "${@:2}" ;;
+    lock | uninstall) command ursactl "$@" --yes ;;
+    *) command ursactl "$@" ;;
+  esac
+}
+east() { kubectl --context east "$@"; }
+outside() { east -n kube-system exec traefik-shop -c app -- sh -c "$1"; }
+call() { kubectl --context $1 -n shop exec deploy/$2 -c app -- wget -qO- http://$3; }
+"#;
+/// Each call passes Traefik, `store` and `orders`, and leaves one line.
+const CALLS: &str = "outside '(while sleep 0.1; do echo $(busybox date +%T) $(busybox timeout 20 wget -qO- http://127.0.0.1:8000 2>&1); done) \
+    >/tmp/calls 2>&1 </dev/null &'";
+
+fn shell(script: &str) -> Command {
+    Command::new("bash -c").arg(format!("{PRELUDE}{script}"))
+}
+
+/// Runs a script once, and returns what it has printed. `ursactl` has its own time limits.
+async fn run(script: &str) -> String {
+    let begun = Instant::now();
+    let output = shell(script)
+        .output()
+        .await
+        .unwrap_or_else(|failure| panic!("`{script}` failed: {failure:?}"))
+        .stdout;
+    println!("$ {script}\n{output}({:.0?})", begun.elapsed());
+    let expected = script.split_once("# expect: ").map_or("", |(_, text)| text);
+    assert!(output.contains(expected), "`{script}` has printed: {output}");
+    output
+}
+
+/// Waits for 20 more calls, and asserts that none has failed so far.
+async fn assert_no_call_failed() {
+    let read = "outside 'n=$(busybox wc -l </tmp/calls); until [ $(busybox wc -l </tmp/calls) -gt $((n + 20)) ]; do sleep 1; done; cat /tmp/calls'";
+    let calls = shell(read).run().await;
+    let failed = Vec::from_iter(calls.lines().filter(|call| !call.contains("hello from orders")));
+    assert!(failed.is_empty(), "{failed:#?}");
+    println!("0 of {} calls have failed", calls.lines().count());
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(format!("{}/{path}", setting("REPOSITORY", "."))).unwrap()
+}
+
+async fn start_ingress_controller() {
+    let owner = shell("east get namespace shop -o jsonpath={.metadata.uid}").run().await;
+    let mut objects = read("chaos-tests/cluster/neighbours/traefik.yaml");
+    for (word, value) in [
+        ("injection: enabled", "injection: disabled"),
+        ("name: web", "name: store"),
+        ("$MESH", "default"),
+        ("$NAMESPACE", "shop"),
+        ("$OWNER", owner.trim()),
+        ("$SHELL_IMAGE", &setting("SHELL_IMAGE", "busybox:1")),
+        ("$TRAEFIK_BIN", &setting("TRAEFIK_BIN", "/usr/bin/traefik")),
+    ] {
+        objects = objects.replace(word, value);
+    }
+    shell("east apply -f -").stdin(objects).run().await;
+    shell("outside 'wget -qO- http://127.0.0.1:8000'").prints("hello").await;
+}
+
+/// Leaves a mesh of one cluster, whose first installation was killed while Helm ran.
+async fn begin_badly() {
+    shell("ursactl install east wets").refused("did you mean \"west\"").await;
+    shell("ursactl install east --set storage.class=absent")
+        .refused("has no StorageClass")
+        .await;
+    shell("ursactl install east --set image.tag=absent,image.pullPolicy=Never")
+        .refused("--registry")
+        .await;
+    if setting("ZONE_VALUES", "").contains("cni.enabled") {
+        shell("ursactl install east --set cni.enabled=false")
+            .refused("--set cni.enabled=true")
+            .await;
+    }
+    run("ursactl install east west --dry-run # expect: existingSecret: ursa-join-west").await;
+    shell("east get namespace ursa-system").refused("NotFound").await;
+    run("set -m; ursactl install east & east -n ursa-system wait --for=create secret/sh.helm.release.v1.east.v1 --timeout=5m; kill -KILL -- -$!").await;
+    run("helm --kube-context east list -A; ursactl install east # expect: east calls east").await;
+}
+
+#[tokio::test]
+#[ignore = "needs two clusters: make test-first-hour"]
+async fn four_commands_make_a_mesh_and_no_call_fails() {
+    let page = read("docs/start/clusters.md");
+    let blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let lines = Vec::from_iter(blocks.flat_map(str::lines));
+    let [in_east, in_west, install, add, call, allow, lock, uninstall] = lines[..] else {
+        panic!("the page must not need more commands: {lines:#?}")
+    };
+    let example = read("deploy/kubernetes/store.yaml").replace("busybox:1", &setting("SHELL_IMAGE", "busybox:1"));
+    shell("mkdir -p deploy/kubernetes; cat >deploy/kubernetes/store.yaml")
+        .stdin(example)
+        .run()
+        .await;
+    run(in_east).await;
+    run(in_west).await;
+    start_ingress_controller().await;
+    begin_badly().await;
+    run(install).await;
+    run("export URSACTL_CONFIG=$WORK/colleague.yaml; ursactl login east; ursactl zones # expect: west").await;
+
+    shell(CALLS).run().await;
+    shell("ursactl add east/shop west/shpo").refused("did you mean \"shop\"").await;
+    run("ursactl add east/shop --dry-run | ursactl apply --dry-run -f - # expect: would be created").await;
+    run(add).await;
+    run(call).await;
+    assert_no_call_failed().await;
+    run("ursactl check # expect: `ursactl lock shop`").await;
+
+    run("call west orders store # expect: hello").await;
+    run(allow).await;
+    shell("ursactl lock shpo").refused("did you mean \"shop\"").await;
+    run("ursactl lock shop --dry-run # expect: mode: Permissive").await;
+    run(lock).await;
+    // A second `add` must not open the namespace again.
+    run(add).await;
+    assert!(!run("ursactl check").await.contains("is not locked"));
+    run("call west orders store # expect: hello").await;
+    run("call west store orders.shop.svc.east.mesh.local # expect: hello").await;
+    shell("call east orders orders.shop.svc.west.mesh.local").refused("403").await;
+    shell("call west orders store.shop.svc.east.mesh.local").refused("403").await;
+    shell("outside 'wget -qO- http://orders.shop.svc.cluster.local'")
+        .refused("error getting response")
+        .await;
+    run("ursactl deny west/store.shop orders.shop").await;
+    shell("call west store orders").refused("403").await;
+    assert_no_call_failed().await;
+
+    shell("ursactl uninstall east")
+        .refused("zone west needs the global control plane")
+        .await;
+    run("ursactl uninstall west").await;
+    assert!(!run("ursactl zones").await.contains("west"));
+    run(uninstall).await;
+    assert_no_call_failed().await;
+    let kinds = "namespaces,crds,clusterroles,mutatingwebhookconfigurations,daemonsets,pvc,pods";
+    let columns = "custom-columns=:.metadata.name,:.spec.initContainers[*].name";
+    let left = shell(&format!(
+        "for c in east west; do kubectl --context $c get {kinds} -A -o '{columns}'; done"
+    ))
+    .run()
+    .await;
+    assert!(!left.contains("ursa") && !left.contains("kuma"), "{left}");
+    run("ursactl context list # expect: There are no contexts").await;
+}
