@@ -15,7 +15,10 @@ use ursa_traffic::{
 };
 
 use super::{Suggestion, Suggestions, policy};
-use crate::{evidence, why::MeshState};
+use crate::{
+    evidence,
+    why::{MeshState, has_address},
+};
 
 /// Suggests one allow-list for each workload. Lists the hosts that it leaves out in `skipped`, with the reason.
 pub fn external(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
@@ -101,7 +104,13 @@ fn matches_of(host: &Host, allowed: &[Match]) -> Result<(Vec<Match>, &'static st
                     .map_or(one.value.eq_ignore_ascii_case(&host.host), |end| host.host.ends_with(end))
             };
             let fits = |one: &&Match| {
-                one.protocol.is_http() && one.port.or(port) == port && (is_address || one.kind != MatchType::Domain || has_name(one))
+                let is_used = match one.kind {
+                    MatchType::Domain => is_address || has_name(one),
+                    MatchType::IP | MatchType::CIDR => {
+                        host.addresses.len() >= MAX_ADDRESSES || host.addresses.iter().any(|ip| has_address(one, *ip))
+                    }
+                };
+                one.protocol.is_http() && one.port.or(port) == port && is_used
             };
             let kept = Some(Vec::from_iter(allowed.iter().filter(fits).cloned())).filter(|kept| !kept.is_empty());
             (

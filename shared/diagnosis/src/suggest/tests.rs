@@ -206,7 +206,7 @@ fn names_are_short_and_tell_ports_apart() {
 fn a_workload_does_not_get_the_outside_hosts_of_another() {
     let mut mesh = Mesh::new();
     let http = |kind: &str, value: &str| json!({"type": kind, "value": value, "port": 80, "protocol": "http"});
-    let own = json!([http("Domain", "a.example.com")]);
+    let own = json!([http("Domain", "a.example.com"), http("CIDR", "198.51.100.0/24")]);
     let wide = json!([http("Domain", "*.example.com"), http("CIDR", "192.0.2.0/24")]);
     for (zone, matches) in [("east", &own), ("west", &wide)] {
         let spec = json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/zone": zone}}, "default": {"appendMatch": matches}});
@@ -224,7 +224,11 @@ fn a_workload_does_not_get_the_outside_hosts_of_another() {
             ..outside::Host::default()
         }));
     let found = suggested(&mesh, external, &[calls]);
-    assert_eq!(specs(&found)[0]["default"]["appendMatch"], own);
+    assert_eq!(
+        specs(&found)[0]["default"]["appendMatch"],
+        json!([own[0]]),
+        "no call went to its own network"
+    );
     assert!(found.skipped[0].contains("b.example.com"), "{:?}", found.skipped);
 }
 

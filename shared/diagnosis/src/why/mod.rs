@@ -51,6 +51,7 @@ pub use call_path::add_loading;
 pub(crate) use called::member_port;
 pub(crate) use follow::lets_all_in;
 pub use mesh::MeshState;
+pub(crate) use outside::has_address;
 pub(crate) use permission::{allows, is_about};
 pub use zone_copies::{add_zone_copies, zones_on_path};
 

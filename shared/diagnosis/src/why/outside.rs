@@ -31,7 +31,11 @@ struct Host {
     is_tls: Option<bool>,
 }
 
-fn contains((network, bits): (IpAddr, u32), address: IpAddr) -> bool {
+/// Whether an entry of a MeshPassthrough names this address, or a network that has it.
+pub(crate) fn has_address(entry: &Match, address: IpAddr) -> bool {
+    let Some((network, bits)) = parse_network(&entry.value) else {
+        return entry.value.parse() == Ok(address);
+    };
     match (network, address) {
         (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= bits,
         (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= bits,
@@ -71,8 +75,7 @@ impl Host {
         let value = entry.value.trim_end_matches('.').to_ascii_lowercase();
         Some(match entry.kind {
             MatchType::Domain => value.strip_prefix('*').map_or(value == self.name, |end| self.name.ends_with(end)),
-            MatchType::IP => value.parse() == Ok(self.address?),
-            MatchType::CIDR => contains(parse_network(&value)?, self.address?),
+            MatchType::IP | MatchType::CIDR => has_address(entry, self.address?),
         })
     }
 
