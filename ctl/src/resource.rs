@@ -32,11 +32,6 @@ pub(crate) fn meta(resource: &Value) -> Metadata<'_> {
     Metadata::deserialize(resource).unwrap_or_default()
 }
 
-/// Reads the spec of a resource. Returns `None` if it is absent, or has a value that this version does not know.
-pub(crate) fn spec<T: DeserializeOwned>(resource: &Value) -> Option<T> {
-    typed(resource.get("spec")?).ok()
-}
-
 /// Reads the status of a resource. Returns `None` if it is absent, or has a value that this version does not know.
 pub(crate) fn status<T: DeserializeOwned>(resource: &Value) -> Option<T> {
     typed(resource.get("status")?).ok()

@@ -40,7 +40,7 @@ pub async fn add_chat(mesh: &mut Mesh, settle: &str) -> Webhook {
 #[tokio::test]
 async fn a_firewall_before_a_zones_control_plane_is_one_warning_and_fails_a_wait_for_all() {
     let Some(mut mesh) = Mesh::start().await else { return };
-    let chat = add_chat(&mut mesh).await;
+    let chat = add_chat(&mut mesh, "4s").await;
     mesh.add_service("cart", 2).await;
     mesh.add_service("pay", 1).await;
     mesh.call(&["cart"], 1, 5).await;

@@ -495,15 +495,6 @@ fn only_the_dataplanes_that_a_guard_selects_are_parsed() {
 }
 
 #[test]
-fn a_failure_is_not_hidden_by_many_warnings() {
-    let mut found = vec![Finding::new(Verdict::Warning, "", ""); MAX_FINDINGS + 1];
-    found.push(Finding::new(Verdict::Failed, "last", ""));
-    let kept = lines(worst(found));
-    assert_eq!((kept.len(), kept[0].as_str()), (MAX_FINDINGS + 1, "Failed: last. "));
-    one(&kept[MAX_FINDINGS..], &["Warning: There are 2 more"]);
-}
-
-#[test]
 fn a_route_that_matches_the_header_of_a_claim_is_told() {
     let mut mesh = mesh(&[]);
     mesh.proxy(

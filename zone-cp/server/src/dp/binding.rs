@@ -105,7 +105,7 @@ pub fn findings(world: &World) -> Vec<Finding> {
         let replace = format!("Give these proxies new tokens from `ursactl token dataplane`, and restart them: {proxies}");
         if mesh.binds_labels && !proxies.is_empty() {
             let message = format!("Proxies of mesh {name} get no new certificate and cannot reconnect: their tokens name too few labels");
-            found.push(Finding::new(Verdict::Failed, message, replace).about(ursa_diagnosis::Subject::mesh(name.as_str())));
+            found.push(Finding::new(Verdict::Failed, message, replace).about(ursa_diagnosis::Subject::mesh(name)));
         } else if !mesh.binds_labels && (!proxies.is_empty() || reads_free_labels(mesh)) {
             let message = format!("A proxy of mesh {name} can get a SPIFFE ID or a role that its token does not name");
             let first = if proxies.is_empty() {
