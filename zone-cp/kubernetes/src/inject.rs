@@ -88,6 +88,7 @@ pub(super) struct Sidecar {
     pub(super) spire: bool,
     /// Whether the CNI plugin redirects Pods. If so, they get no [`INIT`] container.
     pub(super) cni: bool,
+    pub(super) virtual_ips: ursa_zone_world::ranges::VirtualIps,
     /// The resource requests and limits of the sidecar's container.
     pub(super) resources: ResourceRequirements,
     /// The resource requests and limits of the init container, if they differ from the sidecar's.
@@ -196,7 +197,7 @@ fn inject(
     if let Some(text) = annotation(pod, reachable::ANNOTATION) {
         reachable::parse(text)?;
     }
-    let mut init = containers::init(sidecar, containers::redirect_flags(pod, &not_redirected)?);
+    let mut init = containers::init(sidecar, containers::redirect_flags(pod, sidecar, &not_redirected)?);
     init.resources = Some(sidecar.resources_of_init(patches));
     annotations::apply(pod, &mut proxy)?;
     let spire = uses_spire(pod, sidecar)?.then(|| containers::mount_spire(&mut proxy));

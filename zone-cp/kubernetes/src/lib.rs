@@ -152,6 +152,7 @@ impl Replica {
             control_plane: url(config, service),
             zone: place.zone.clone(),
             spire: config.spire,
+            virtual_ips: config.virtual_ips,
             cni: config.cni,
             resources: config.sidecar_resources.clone(),
             init_resources: config.init_resources.clone(),

@@ -40,6 +40,7 @@ impl Cluster {
                     control_plane: "https://zone".into(),
                     ca_pem: String::new(),
                     spire: false,
+                    virtual_ips: Default::default(),
                     cni: false,
                     resources: crate::Config::default().sidecar_resources,
                     init_resources: None,

@@ -35,7 +35,7 @@ pub(super) fn changes(pod: &Pod, spec: &PodSpec, sidecar: &Sidecar) -> Result<Ch
             port = flag(proxy, PROBE_PORT_FLAG).and_then(|port| port.parse().ok()).unwrap_or(0);
             if flag(proxy, CNI_FLAG).is_some() {
                 let not_redirected = [READINESS, port].into_iter().filter(|port| *port != 0).collect();
-                let flags = containers::redirect_flags(pod, &not_redirected)?;
+                let flags = containers::redirect_flags(pod, sidecar, &not_redirected)?;
                 annotations.insert(REDIRECT.into(), json!(flags).to_string());
             }
         }

@@ -30,7 +30,7 @@ pub(super) const SPIRE_VOLUME: &str = "kuma-spire-agent-socket";
 const SPIRE_FOLDER: &str = "/run/spire/sockets";
 
 /// Returns the flags of `transparent-proxy install` for a Pod. `not_redirected` are the inbound ports that bypass the sidecar.
-pub(super) fn redirect_flags(pod: &Pod, not_redirected: &BTreeSet<u16>) -> Result<Vec<String>, Error> {
+pub(super) fn redirect_flags(pod: &Pod, sidecar: &Sidecar, not_redirected: &BTreeSet<u16>) -> Result<Vec<String>, Error> {
     let mut flags: Vec<String> = ["--capture-all", "--redirect-ssh", "--redirect-dns"].map(String::from).into();
     flags.push(format!("--kuma-dp-user={USER}"));
     flags.extend(not_redirected.iter().copied().map(excluded));
@@ -41,6 +41,7 @@ pub(super) fn redirect_flags(pod: &Pod, not_redirected: &BTreeSet<u16>) -> Resul
         let values = annotation(pod, key).into_iter().flat_map(|values| values.split(';')).map(str::trim);
         flags.extend(values.filter(|value| !value.is_empty()).map(|value| format!("{flag}={value}")));
     }
+    flags.extend(sidecar.virtual_ips.flag());
     flags.extend(annotations::IP_FAMILY.of(pod)?);
     Ok(flags)
 }

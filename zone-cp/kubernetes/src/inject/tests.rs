@@ -12,6 +12,7 @@ fn sidecar() -> Sidecar {
         control_plane: "https://zone-cp.ursa-system.svc:5678".into(),
         ca_pem: "PEM".into(),
         spire: false,
+        virtual_ips: Default::default(),
         cni: false,
         resources: serde_json::from_value(json!({"limits": {"memory": "1Gi"}})).unwrap(),
         init_resources: None,

@@ -75,7 +75,7 @@ fn a_service_outside_of_the_mesh_is_not_taken_for_its_namesake_in_another_namesp
 
 #[test]
 fn a_pod_is_found_by_either_address() {
-    let mut mesh = cluster(&[("kuma.io/display-name", "web")], json!({}));
+    let mesh = cluster(&[("kuma.io/display-name", "web")], json!({}));
     let of_pod = [
         SHOP,
         ("app", "web"),
