@@ -21,6 +21,7 @@ pub const ADVERTISED_PORT: &str = "ursa.io/advertised-port";
 pub fn spec(config: &Config) -> ProxySpec {
     let mesh = config.meshes.first().cloned().unwrap_or_default();
     let mut spec = ProxySpec::new(mesh.clone(), &config.name);
+    spec.is_ingress = true;
     spec.dataplane = Some(dataplane(config, &mesh).to_string());
     if config.relay.is_some() {
         return spec;

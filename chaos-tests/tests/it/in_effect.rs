@@ -1,5 +1,10 @@
 //! What Ursa says that its proxies run, beside what real callers get: after `--wait`, with a frozen Envoy, with a refused configuration, and
 //! with a listener that never becomes active.
+use std::net::Ipv4Addr;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use ursa_test_kit::links::Host;
 use http::Method;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -66,6 +71,75 @@ async fn shown(clouds: &Clouds, proxy: &str) -> (String, u64) {
     let row = table.lines().find(|row| row.starts_with(proxy)).unwrap();
     let cell = |column: &str| row[table.find(column).unwrap()..].split(' ').next().unwrap();
     (cell("STATUS").to_owned(), cell("REVISION").parse().expect(&table))
+}
+
+/// Starts an ingress of zone west that never becomes ready by itself, and returns when the zone has held it.
+async fn start_held_ingress(clouds: &mut Clouds, number: u8) {
+    let (port, host) = ((port::INGRESS + 10 + u16::from(number)).to_string(), clouds.host("west").clone());
+    let is_refusing = wait::until("it refuses", async || ask_ingress(&host, number, "/accepted").await == Some(503));
+    let flags = ["--port", port.as_str()];
+    tokio::select! {
+        started = clouds.start_ingress_in("west", number, &flags) => panic!("it is not held: {started:?}"),
+        () = is_refusing => {}
+    }
+}
+
+/// Returns the status with which an ingress answers at its readiness port.
+async fn ask_ingress(host: &Host, number: u8, path: &'static str) -> Option<u16> {
+    host.run(async move {
+        let mut stream = TcpStream::connect((Ipv4Addr::new(127, 0, 3, number), port::READINESS)).await.ok()?;
+        let (request, mut start) = (format!("GET {path} HTTP/1.0\r\n\r\n"), [0; 12]);
+        stream.write_all(request.as_bytes()).await.ok()?;
+        stream.read_exact(&mut start).await.ok()?;
+        String::from_utf8_lossy(&start[9..]).parse().ok()
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_ingress_that_refuses_its_configuration_gets_calls_only_if_none_is_better() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
+        return;
+    };
+    clouds.start_global(port::KDS).await.unwrap();
+    clouds.start_zones().await.unwrap();
+    let _servers = clouds.start_backend(1).await.unwrap();
+    clouds.start_ingress(1, port::INGRESS).await.unwrap();
+    let (west, host) = (clouds.zone("west").unwrap(), clouds.host("west").clone());
+    let refuse = async |name: &str| {
+        let log = json!([{"type": "File", "file": {"path": "/no/such/folder"}}]);
+        let target = json!({"kind": "Dataplane", "labels": {"kuma.io/display-name": name}});
+        let spec = json!({"targetRef": target, "rules": [{"default": {"backends": log}}]});
+        west.put(resource("MeshAccessLog", name, spec)).await.unwrap();
+    };
+    let answers = async |number: u8, path: &'static str, status: u16| {
+        let what = format!("ingress-{number} answers {path} with {status}");
+        wait::for_state(&what, async || ask_ingress(&host, number, path).await, |now| *now == Some(status)).await
+    };
+    refuse("ingress-2").await;
+    refuse("ingress-3").await;
+    start_held_ingress(&mut clouds, 2).await;
+    start_held_ingress(&mut clouds, 3).await;
+    let caller = clouds.caller(Destination::West, Protocol::Http1).await.unwrap();
+    let addresses = west.get("/meshes/default/meshzoneaddresses").await.unwrap();
+    assert_eq!(items(&addresses, "items").len(), 1, "{addresses}");
+    assert_eq!(ask_ingress(&host, 2, "/ready").await, Some(503));
+    assert!(clouds.log("ingress-2").contains("gets no calls"), "{}", clouds.log("ingress-2"));
+
+    west.call(Method::DELETE, "/meshes/default/meshaccesslogs/ingress-2", None).await.unwrap();
+    answers(2, "/ready", 200).await;
+    answers(2, "/accepted", 200).await;
+    assert_eq!(ask_ingress(&host, 3, "/ready").await, Some(503));
+
+    // One good ingress leaves, and the other begins to refuse too. It stays ready.
+    let _ending = clouds.signal("ingress-2", Signal::SIGTERM).unwrap();
+    refuse("ingress-1").await;
+    answers(3, "/ready", 200).await;
+    answers(1, "/accepted", 503).await;
+    assert_eq!(ask_ingress(&host, 1, "/ready").await, Some(200));
+    wait::until("a call succeeds", async || caller.call(Call::default()).await.is_ok()).await;
+    clouds.ending.not_at_rest("the ingresses refuse their access logs");
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use crate::plane::{self, Plane};
 use crate::record::{Record, Workload};
 use crate::stop::{InstallError, Result};
 use crate::system::{self, wait_for};
-use crate::units::{INGRESS_READINESS, INGRESS_UNIT, ready};
+use crate::units::{INGRESS_READINESS, INGRESS_UNIT, ready, recent_log_lines};
 use crate::workload::redirect_to;
 use crate::{node, staged};
 
@@ -28,6 +28,8 @@ pub(crate) const UNPACKED: &str = "/var/lib/ursa/bundle";
 /// read.
 const LEVEL: &str = "level";
 const ONLINE: Duration = Duration::from_secs(60);
+/// Time in which a new ingress must stop refusing its configuration. A port may still be in use for a moment.
+const ACCEPTED: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone, Debug)]
 pub struct Upgrade {
@@ -183,8 +185,17 @@ pub(crate) fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
 }
 
 fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool, otherwise: Otherwise, lock: &Lock) -> Result<()> {
+    let refuses = || system::ask(INGRESS_READINESS, "/accepted").is_some_and(|(status, _)| status == 503);
+    let has_good_ingress = record.is_zone() && !refuses();
     kind.replace(package, lock)?;
     start_all(record, otherwise)?;
+    // A zone's only ingress becomes ready even if it refuses a part of its configuration.
+    if has_good_ingress && wait_for(ACCEPTED, || (!refuses()).then_some(())).is_none() {
+        return Err(InstallError::failed(format!(
+            "the new ingress refuses a part of its configuration\n{}",
+            recent_log_lines(INGRESS_UNIT)
+        )));
+    }
     // Standby counts as connected: when a zone's active node is upgraded, another node takes over.
     if was_connected && wait_for(ONLINE, || is_connected(record).then_some(())).is_none() {
         return Err(InstallError::failed("the control plane does not connect to the others any more"));

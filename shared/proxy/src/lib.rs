@@ -18,6 +18,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
+mod acceptance;
 pub mod admin;
 mod app_probes;
 pub mod args;

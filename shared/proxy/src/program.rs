@@ -21,6 +21,7 @@ use ursa_runtime::{
     serve, telemetry, tls,
 };
 
+use crate::acceptance::Acceptance;
 use crate::app_probes;
 use crate::call_log::{self, OutsideHosts, Taps};
 use crate::config::{Loaded, ProxyConfig};
@@ -198,7 +199,10 @@ pub fn run(
         tasks.register_metrics(&mut registry.lock());
 
         let router = diagnostics::router(readiness.clone(), registry.clone(), Stages::new(STAGES));
-        serve_all(&config, &late, &sockets, readiness::router(phases.clone(), beside.clone()), router)?;
+        let acceptance = spec.is_ingress.then(Acceptance::default);
+        let accepted = acceptance.as_ref().map(Acceptance::router).unwrap_or_default();
+        let ready = readiness::router(phases.clone(), beside.clone()).merge(accepted);
+        serve_all(&config, &late, &sockets, ready, router)?;
 
         if let Some(file) = token_file {
             let (token, folder) = (token.clone(), folder.path.clone());
@@ -216,6 +220,13 @@ pub fn run(
             readiness: [readiness.clone(), beside],
         };
         start_reports(&beside, &of_envoy, &mut spec, &client, &token);
+        if let Some(acceptance) = acceptance {
+            let not_ready = beside.not_ready("Envoy to accept its configuration");
+            let follow = acceptance.follow(beside.names.clone(), beside.phases.clone(), not_ready);
+            late.spawn("acceptance", OnExit::Ignore, |cancel| async move {
+                cancel.run_until_cancelled(follow).await;
+            });
+        }
         // In a Pod, the kubelet's probes decide about readiness.
         if config.account_token_file.is_none() {
             let (sender, phases) = ([&*spec.mesh, &spec.name, &spec.instance], beside.phases.clone());

@@ -86,6 +86,8 @@ struct StreamState {
     metrics: watch::Sender<Option<Arc<Settings>>>,
     /// The tunnel settings for a zone ingress, or `None` until Envoy has accepted a configuration.
     tunnels: watch::Sender<Option<Arc<Settings>>>,
+    /// Whether the proxy serves and what it refuses, or `None` until Envoy has answered.
+    acceptance: watch::Sender<Option<program::Acceptance>>,
     /// The proxy's newest configuration, or `None` before the first is built.
     served: Mutex<Option<Arc<ProxySnapshot>>>,
     /// The listener for Envoy's admin interface. It is created on first use.

@@ -57,6 +57,11 @@ const TUNNELS: Topic = Topic {
     what: "settings for tunnels",
     is_optional: true,
 };
+const ACCEPTANCE: Topic = Topic {
+    path: "/acceptance",
+    what: "state of the configuration",
+    is_optional: true,
+};
 /// Timeout for the TCP and TLS handshakes.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of a long poll. A control plane holds a request for at most 55 s.
@@ -142,6 +147,8 @@ pub struct NamesFeed {
     name: String,
     token: Token,
     declined: Arc<Notify>,
+    /// Cancelled when a control plane lacks the route [`ACCEPTANCE`].
+    lacks_acceptance: CancellationToken,
     /// Whether the zone is unreachable: no control plane responded in the last round of requests.
     is_away: watch::Sender<bool>,
     lookups: Arc<on_demand::Lookups>,
@@ -156,6 +163,7 @@ impl NamesFeed {
             name: name.into(),
             token,
             declined: Arc::default(),
+            lacks_acceptance: CancellationToken::new(),
             is_away: watch::Sender::new(false),
             lookups: Arc::default(),
         }
@@ -186,6 +194,11 @@ impl NamesFeed {
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, ()> {
         self.follow_topic(&TUNNELS, changed, cancel)
+    }
+
+    /// Watches whether the zone gives this proxy calls. Ends only if the control plane does not tell, as Kuma and releases before 0.6 do.
+    pub(crate) fn follow_acceptance<'a, T: DeserializeOwned + Send + 'a>(&'a self, changed: impl FnMut(T) + Send + 'a) -> BoxFuture<'a, ()> {
+        self.follow_topic(&ACCEPTANCE, changed, &self.lacks_acceptance)
     }
 
     /// Long-polls the route `topic` and calls `changed` with each new value. Works like [`Self::follow`].
@@ -264,6 +277,9 @@ impl NamesFeed {
             let judged = judge(status, &body);
             if pauses.topic.path == NAMES.path && !matches!(judged, Ok(Some(_)) | Err(Interruption::Failure(_))) {
                 self.declined.notify_waiters();
+            }
+            if pauses.topic.path == ACCEPTANCE.path && matches!(judged, Err(Interruption::Unknown)) {
+                self.lacks_acceptance.cancel();
             }
             match judged {
                 Ok(Some(answer)) if version.as_ref() != Some(&answer.version) => {

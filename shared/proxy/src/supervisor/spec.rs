@@ -60,6 +60,8 @@ pub struct ProxySpec {
     pub captures_all: fn() -> bool,
     /// Port of our resolver for names of the mesh, if there is one.
     pub dns_port: Option<u16>,
+    /// Whether the proxy is an ingress, which is ready only once its zone gives it calls.
+    pub is_ingress: bool,
     /// The pipe of the [`crate::call_log`], if this process reads it.
     pub call_log: Option<std::sync::Arc<std::fs::File>>,
 }
@@ -84,6 +86,7 @@ impl ProxySpec {
             transparent_proxy: None,
             captures_all: || false,
             dns_port: None,
+            is_ingress: false,
             call_log: None,
         }
     }

@@ -1,15 +1,52 @@
 //! The hostnames and settings for a proxy's sidecar process. They are tracked with the proxy's xDS stream, because the sidecar may get them
 //! only after Envoy has the matching listeners.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
+use serde_json::{Value, json};
 use tokio::sync::watch;
 use ursa_zone_world::directory::Records;
 use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
 
 use super::{Connection, Registration};
 
+/// Maximum number of characters of a refusal that a proxy gets.
+const MAX_REFUSAL: usize = 600;
+
+/// Whether a proxy gets calls, and what its Envoy refuses.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Acceptance {
+    serves: bool,
+    refusal: Option<Arc<str>>,
+}
+
+impl Acceptance {
+    fn version(&self) -> String {
+        format!("{}-{}", self.serves, self.refusal.is_some())
+    }
+
+    fn json(&self) -> Value {
+        let refusal = self.refusal.as_ref().map(|text| String::from_iter(text.chars().take(MAX_REFUSAL)));
+        json!({"version": self.version(), "serves": self.serves, "refusal": refusal})
+    }
+}
+
 impl Connection {
+    /// Whether Envoy refuses a part of its configuration, or runs a fallback for it.
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.state.acceptance.borrow().as_ref().is_some_and(|now| now.refusal.is_some())
+    }
+
+    /// Waits for an answer to `POST /acceptance` with a version other than `known`. Returns `None` if the stream ends first.
+    pub(crate) async fn acceptance_other_than(&self, known: Option<&str>) -> Option<Value> {
+        let mut acceptance = self.state.acceptance.subscribe();
+        let differs = |now: &Option<Acceptance>| now.as_ref().is_some_and(|now| Some(now.version().as_str()) != known);
+        tokio::select! {
+            now = acceptance.wait_for(differs) => now.ok()?.as_ref().map(Acceptance::json),
+            () = self.state.ended.cancelled() => None,
+        }
+    }
+
     /// Waits until the version of the proxy's hostnames differs from `known`, and returns the hostnames. Only names that Envoy has
     /// listeners for count. Returns `None` if the stream ends first.
     pub async fn names_other_than(&self, known: Option<&str>) -> Option<Arc<Records>> {
@@ -41,6 +78,16 @@ impl Connection {
 }
 
 impl Registration {
+    pub(crate) fn is_serving(&self) -> bool {
+        self.state.serving.load(Ordering::Acquire)
+    }
+
+    /// Records what Envoy refuses now, and publishes it together with [`Self::is_serving`].
+    pub(crate) fn refuses(&self, refusal: Option<Arc<str>>) {
+        let next = Acceptance { serves: self.is_serving(), refusal };
+        self.state.acceptance.send_if_modified(|now| now.replace(next) != *now);
+    }
+
     /// Records that Envoy has listeners for these hostnames.
     pub(crate) fn has_names(&self, next: Option<&Arc<Records>>) {
         self.state.names.send_if_modified(|names| {

@@ -1,6 +1,7 @@
 //! `POST /names`: a long poll by which a sidecar's DNS resolver gets the hostnames that its application may call. `POST /meshmetric` works
-//! the same way for the sidecar's metrics settings, and `POST /tunnels` for a zone ingress' tunnels. All three are Ursa extensions, for
-//! which Kuma's control plane returns 404. The request has the proxy's name, its dataplane token, and the version of the hostnames that it
+//! the same way for the sidecar's metrics settings, `POST /tunnels` for an ingress' tunnels, and `POST /acceptance` for its readiness. All
+//! are Ursa extensions, for which Kuma's control plane returns 404.
+//! The request has the proxy's name, its dataplane token, and the version of the hostnames that it
 //! has. The response comes as soon as the hostnames differ from that version. Invariant: a hostname is served only while the proxy's Envoy
 //! has a listener for it, or can request one on demand.
 //!
@@ -36,7 +37,7 @@ use crate::connections::Connections;
 /// Maximum size of the request body, in bytes. The body holds only a mesh name, a proxy name, a version and a token.
 const MAX_BODY: usize = 64 * 1024;
 
-/// State of the handlers for `POST /names`, `POST /meshmetric` and `POST /tunnels`.
+/// State of the handlers of the long polls.
 #[derive(Clone)]
 pub struct Names {
     pub registrar: Registrar,
@@ -55,12 +56,13 @@ struct Request {
     version: Option<String>,
 }
 
-/// Builds the router for `POST /names`, `POST /meshmetric` and `POST /tunnels`.
+/// Builds the router of the long polls.
 pub fn router(names: Names) -> Router {
     Router::new()
         .route("/names", post(tell_names))
         .route("/meshmetric", post(tell_metrics))
         .route("/tunnels", post(tell_tunnels))
+        .route("/acceptance", post(tell_acceptance))
         .layer(DefaultBodyLimit::max(MAX_BODY))
         .with_state(names)
 }
@@ -71,6 +73,7 @@ enum Topic {
     Names,
     Metrics,
     Tunnels,
+    Acceptance,
 }
 
 async fn tell_names(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
@@ -83,6 +86,10 @@ async fn tell_metrics(names: State<Names>, ending: Extension<ShutdownSignal>, bo
 
 async fn tell_tunnels(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
     handle(Topic::Tunnels, names, ending, body).await
+}
+
+async fn tell_acceptance(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
+    handle(Topic::Acceptance, names, ending, body).await
 }
 
 async fn handle(
@@ -134,6 +141,7 @@ impl Names {
                 Topic::Names => connection.names_other_than(known).await.map(|names| names.json()),
                 Topic::Metrics => connection.metrics_other_than(known).await.map(|metrics| metrics.json()),
                 Topic::Tunnels => connection.tunnels_other_than(known).await.map(|tunnels| tunnels.flat_json()),
+                Topic::Acceptance => connection.acceptance_other_than(known).await,
             };
             if let Some(content) = content {
                 return Ok(content);

@@ -47,7 +47,6 @@ pub(super) struct Progress {
     pub(super) asked_for_secrets: bool,
     /// The newest zone revision that this stream has processed, including revisions that did not affect it.
     pub(super) revision: u64,
-    pub(super) serving: bool,
     /// Envoy's last rejection message, by type.
     pub(super) refusals: BTreeMap<XdsType, String>,
     backoff: Backoff,
@@ -61,7 +60,6 @@ impl Default for Progress {
             accepted: BTreeSet::new(),
             asked_for_secrets: false,
             revision: 0,
-            serving: false,
             refusals: BTreeMap::new(),
             backoff: Backoff::new(RETRY.0, RETRY.1),
             retry: None,

@@ -36,6 +36,7 @@ use crate::{
     traffic,
 };
 
+mod acceptance;
 mod first_calls;
 mod lag;
 
@@ -66,6 +67,8 @@ pub(super) struct StreamTask<'a> {
     left_out: Vec<String>,
     progress: Progress,
     lag: LagTracker,
+    /// Set while an ingress may not serve: when that is checked again.
+    held: Option<lease::Deadline>,
 }
 
 /// The most recently built configuration.
@@ -106,6 +109,7 @@ impl<'a> StreamTask<'a> {
             left_out: Vec::new(),
             progress: Progress::default(),
             lag: LagTracker::default(),
+            held: None,
         }
     }
 
@@ -148,6 +152,7 @@ impl<'a> StreamTask<'a> {
                     }
                 },
                 () = lease::passed(behind.as_ref()) => self.publish_lag(),
+                () = lease::passed(self.held.as_ref()) => self.recheck(),
             }
         }
     }
@@ -305,10 +310,11 @@ impl<'a> StreamTask<'a> {
     /// Records in the connection registry which revision Envoy has accepted or rejected, and which listeners it has.
     fn publish_progress(&mut self) {
         self.publish_lag();
-        let Some(built) = &self.built else { return };
-        if !self.progress.unanswered.is_empty() {
+        let Some(built) = self.built.as_ref().filter(|_| self.progress.unanswered.is_empty()) else {
             return;
-        }
+        };
+        let snapshot = built.snapshot.clone();
+        self.publish_acceptance(self.progress.listens(&snapshot, &self.inbounds));
         // Envoy has replied to every response. But it may have rejected some of them, or may not have requested all resources yet.
         if self.machine.runs_all() {
             self.registration.answered(self.progress.revision, None);
@@ -316,14 +322,10 @@ impl<'a> StreamTask<'a> {
             self.registration.answered(self.progress.revision, Some(self.progress.refusal()));
         }
         // Give the hostnames to the sidecar even if Envoy rejected part of the configuration. A rejection affects only some listeners, and
-        // a call to a missing listener fails immediately.
-        if self.machine.runs_all() || self.machine.refuses() {
-            self.registration.has_names(built.snapshot.names.as_ref());
-            self.registration.has_settings(&built.snapshot);
-        }
-        if !self.progress.serving && self.progress.listens(&built.snapshot, &self.inbounds) {
-            self.progress.serving = true;
-            self.registration.serving();
+        // a call to a missing listener fails immediately. A held ingress gets no settings, because its tunnels would bring it calls.
+        if self.held.is_none() && (self.machine.runs_all() || self.machine.refuses()) {
+            self.registration.has_names(snapshot.names.as_ref());
+            self.registration.has_settings(&snapshot);
         }
     }
 
