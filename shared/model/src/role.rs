@@ -46,6 +46,14 @@ pub fn is_producer(policy: &Resource) -> bool {
     namespace.is_some_and(|namespace| in_namespace(&policy.spec, namespace) == Ok(PRODUCER))
 }
 
+/// Whether a MeshAccessLog makes callers write to a file. Even as a producer, it then applies only to the callers of its own namespace.
+pub fn creates_files(spec: &Value) -> bool {
+    let to = spec["to"].as_array().into_iter().flatten();
+    let mut backends = to.filter_map(|item| item["default"]["backends"].as_array()).flatten();
+    let is_file = |path: &str| !["/dev/stdout", "/dev/stderr", "/dev/null"].contains(&path);
+    backends.any(|backend| backend["type"] == "File" && backend["file"]["path"].as_str().is_some_and(is_file))
+}
+
 fn is_local_service(target: &Value, namespace: &str) -> bool {
     let text = |key: &str| target.get(key).and_then(Value::as_str).filter(|s| !s.is_empty());
     if !matches!(text("kind"), Some("MeshService" | "MeshHTTPRoute")) {

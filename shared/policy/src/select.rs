@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use ursa_model::{
-    Labels, Origin, Resource,
+    Kind, Labels, Origin, Resource,
     kind::{
         common::{ProxyType, TargetKind, TargetRef},
         dataplane::Dataplane,
     },
-    labels,
+    labels, role,
     share::Share,
 };
 
@@ -95,13 +95,14 @@ fn same_zone(policy: &Resource, proxy: &Resource) -> bool {
     }
 }
 
-/// A consumer or workload-owner policy applies only to the proxies of its namespace.
+/// A consumer or workload-owner policy applies only to the proxies of its namespace. So does a producer policy that creates files.
 fn same_namespace(policy: &Resource, proxy: &Resource) -> bool {
     match Role::of(policy) {
-        Role::Consumer | Role::WorkloadOwner => policy
+        Role::Producer if policy.kind() != Kind::MeshAccessLog || !role::creates_files(&policy.spec) => true,
+        Role::Producer | Role::Consumer | Role::WorkloadOwner => policy
             .label(labels::K8S_NAMESPACE)
             .is_some_and(|ns| ns == proxy.label(labels::K8S_NAMESPACE).unwrap_or_default()),
-        Role::Unknown | Role::System | Role::Producer => true,
+        Role::Unknown | Role::System => true,
     }
 }
 

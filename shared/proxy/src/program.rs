@@ -27,7 +27,8 @@ use crate::call_log::{self, OutsideHosts, Taps};
 use crate::config::{Loaded, ProxyConfig};
 use crate::control_plane::{self, AdminRelay, Client, NamesFeed, Retry, Traffic};
 use crate::envoy::leftover::TEMPORARY;
-use crate::envoy::{self, KillSwitch};
+use crate::envoy::log_limits::LogLimits;
+use crate::envoy::{self, KillSwitch, LogFile};
 use crate::hot_restart::{HotRestart, Sockets};
 use crate::mesh_metric;
 use crate::metrics::Metrics;
@@ -227,8 +228,11 @@ pub fn run(
                 cancel.run_until_cancelled(follow).await;
             });
         }
+        let is_in_pod = config.account_token_file.is_some();
+        let limits = LogLimits::new(&folder.path.join(LogFile::NAME), config.envoy.log_max_bytes, is_in_pod);
+        late.spawn("log-limits", OnExit::Ignore, |cancel| limits.run(cancel));
         // In a Pod, the kubelet's probes decide about readiness.
-        if config.account_token_file.is_none() {
+        if !is_in_pod {
             let (sender, phases) = ([&*spec.mesh, &spec.name, &spec.instance], beside.phases.clone());
             let (dataplane, is_redirected) = (spec.dataplane.as_deref(), spec.transparent_proxy.is_some());
             let faults =

@@ -37,7 +37,7 @@ pub use spec::ProxySpec;
 /// Interval for polling Envoy until it is live. Polling is needed because Envoy sends no notification. This interval does not delay
 /// configuration changes.
 const STARTING_PERIOD: Duration = Duration::from_millis(50);
-/// Interval for polling Envoy once it is live. These polls are used only for logging, the liveness metric and log rotation. Readiness
+/// Interval for polling Envoy once it is live. These polls are used only for logging and the liveness metric. Readiness
 /// probes query Envoy directly.
 const LIVE_PERIOD: Duration = Duration::from_secs(5);
 /// Interval for polling Envoy during a drain. Polling is needed because Envoy does not report when its last connection closes. This
@@ -250,7 +250,7 @@ impl Supervisor {
         // The bootstrap contains the token, so its mode is 0600.
         ursa_runtime::fs::write_atomic(&path, bootstrap.yaml.as_bytes(), ursa_runtime::fs::PRIVATE).map_err(write)?;
         self.token.write(&self.work_dir).map_err(write)?;
-        let log = LogFile::new(self.work_dir.join("envoy.log"));
+        let log = LogFile::new(self.work_dir.join(LogFile::NAME));
         log.rotate().map_err(|source| Error::Write {
             path: log.path().to_owned(),
             source,
@@ -441,11 +441,8 @@ impl Watch<'_> {
             let first = self.live.is_none();
             self.tell_refusal();
             self.saw(state);
-            if self.live == Some(true) {
-                if first {
-                    ticker = heartbeat::every(LIVE_PERIOD, cancel);
-                }
-                self.bound_log().await;
+            if first && self.live == Some(true) {
+                ticker = heartbeat::every(LIVE_PERIOD, cancel);
             }
         }
     }
@@ -491,20 +488,6 @@ impl Watch<'_> {
                 }
             }
             (None, false) => {}
-        }
-    }
-
-    /// Keeps Envoy's log from filling the disk.
-    async fn bound_log(&self) {
-        if self.log.size() < self.supervisor.config.envoy.log_max_bytes {
-            return;
-        }
-        if let Err(error) = self.log.rotate().and_then(|()| self.log.open().map(drop)) {
-            return warn!(%error, "cannot rotate Envoy's log");
-        }
-        match self.admin.reopen_logs().await {
-            Ok(()) => info!(log = %self.log.path().display(), "rotated Envoy's log"),
-            Err(error) => warn!(error = %Chain(&error), "Envoy did not reopen its log file"),
         }
     }
 }

@@ -202,3 +202,16 @@ fn a_namespace_configures_the_calls_to_its_own_service_from_everywhere() {
         "{slow:?}"
     );
 }
+
+#[test]
+fn a_namespace_creates_log_files_only_in_its_own_pods() {
+    for (path, expected) in [("/tmp/access.log", [false, true]), ("/dev/stdout", [true, true])] {
+        let mut zone = zone(false);
+        let before = plans(&mut zone);
+        let log = json!({"to": [{"targetRef": targets()[1], "default": {"backends": [{"type": "File", "file": {"path": path}}]}}]});
+        let producer = label_map([(labels::POLICY_ROLE, role::PRODUCER)]);
+        put(&mut zone, Kind::MeshAccessLog, ["calls", "bank", "east"], producer, log);
+        let after = plans(&mut zone);
+        assert_eq!([0, 1].map(|proxy| before[proxy] != after[proxy]), expected, "{path}");
+    }
+}

@@ -21,6 +21,9 @@ pub struct LogFile {
 }
 
 impl LogFile {
+    /// The name of the file in the working folder.
+    pub(crate) const NAME: &str = "envoy.log";
+
     /// Creates a handle without touching the file. [`LogFile::rotate`] and [`LogFile::open`] access the file.
     pub fn new(path: PathBuf) -> Self {
         Self { path }
@@ -50,11 +53,6 @@ impl LogFile {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
-    }
-
-    /// The file's size in bytes, or 0 if it is missing.
-    pub fn size(&self) -> u64 {
-        std::fs::metadata(&self.path).map_or(0, |metadata| metadata.len())
     }
 
     /// Returns the file's last lines, shortened and joined by ` | `. Every string in `secrets` is redacted.

@@ -5,6 +5,7 @@
 mod guard;
 pub(crate) mod leftover;
 mod log;
+pub(crate) mod log_limits;
 mod process;
 pub(crate) mod refusal;
 mod version;
