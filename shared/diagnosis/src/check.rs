@@ -181,6 +181,7 @@ pub fn of(evidence: &Evidence) -> Report {
         ("handshakes", crate::proxy_faults::findings(evidence)),
         ("addresses", crate::proxy_faults::addresses(evidence)),
         ("collectors", crate::proxy_faults::collectors(evidence)),
+        ("hot-restarts", crate::proxy_faults::hot_restarts(evidence)),
         ("reachable-backends", reachable::findings(evidence)),
         ("objects", crate::objects::findings(evidence)),
         ("identities", identities::findings(evidence)),

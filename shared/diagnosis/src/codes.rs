@@ -72,6 +72,7 @@ codes! {
     ProxiesRefused "proxies-refused" Never("anybody who reaches the port can cause it"), "A control plane has refused a proxy in the last hour, and it has not connected since";
     Versions "versions" Never(ADVICE), "Proxies are older than their control plane";
     Addresses "addresses" Never(BY_CALLS), "A machine lacks the address of its Dataplane";
+    HotRestarts "hot-restarts" Warnings, "A sidecar measures no latency since a failed hot restart";
     Collectors "collectors" Never(ADVICE), "Proxies cannot send spans, logs or metrics";
 
     // Kubernetes

@@ -3,7 +3,7 @@
 use ursa_model::{
     Kind, Resource,
     kind::dataplane::{Dataplane, InboundState},
-    proxy_faults::{ADDRESS_LOST, COLLECTOR_FAILING, PortFault, failing_handshakes},
+    proxy_faults::{ADDRESS_LOST, COLLECTOR_FAILING, LATENCY_UNMEASURED, PortFault, failing_handshakes},
 };
 
 use crate::{Evidence, Finding, Verdict, listed};
@@ -79,6 +79,13 @@ pub(crate) fn collectors(evidence: &Evidence) -> Vec<Finding> {
         message,
         advice,
     )
+}
+
+/// Checks that no sidecar has lost its histograms in a failed hot restart.
+pub(crate) fn hot_restarts(evidence: &Evidence) -> Vec<Finding> {
+    let message = "Since a failed hot restart, these sidecars measure no latency, so their slow calls raise no alarm";
+    let advice = "Upgrade the machine again, or run `systemctl restart ursa-sidecar@NAME` there";
+    labelled(evidence, LATENCY_UNMEASURED.0, |proxy| proxy.display_name().to_owned(), message, advice)
 }
 
 /// Returns a warning that lists the proxies with this label, if there are any.

@@ -7,6 +7,7 @@
 //! | `faults.ursa.io/handshakes-8080` | `failing` | the sidecar |
 //! | `faults.ursa.io/address` | `lost` | the sidecar |
 //! | `faults.ursa.io/collector` | `failing` | the sidecar |
+//! | `faults.ursa.io/latency` | `unmeasured` | the sidecar |
 //! | `ursa.io/redirected` | `all`; this is no fault | the sidecar |
 //!
 //! They are labels and not fields of the spec, so the user's own readiness fields stay as written, and earlier versions accept them.
@@ -24,6 +25,8 @@ pub const DISCONNECTED: (&str, &str) = ("faults.ursa.io/proxy", "disconnected");
 pub const ADDRESS_LOST: (&str, &str) = ("faults.ursa.io/address", "lost");
 /// The label of a proxy that keeps failing to send spans, access logs or metrics to a collector, and its value.
 pub const COLLECTOR_FAILING: (&str, &str) = ("faults.ursa.io/collector", "failing");
+/// The label of a sidecar whose Envoy measures no latency since a failed hot restart, and its value.
+pub const LATENCY_UNMEASURED: (&str, &str) = ("faults.ursa.io/latency", "unmeasured");
 /// The label of a sidecar that also gets its machine's connections to addresses outside of the mesh, and its value.
 pub const CAPTURES_ALL: (&str, &str) = ("ursa.io/redirected", "all");
 

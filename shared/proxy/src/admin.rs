@@ -120,6 +120,11 @@ impl Admin {
         Ok(())
     }
 
+    /// Whether [`Self::pin`] was called, which means that a hot restart was tried.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.pinned.get().is_some()
+    }
+
     /// The address that this client connects to.
     pub fn address(&self) -> &AdminAddress {
         &self.address

@@ -14,6 +14,9 @@ use ursa_test_kit::workloads::Call;
 use super::held::{GRPC, TCP, WEBSOCKET};
 use super::{Bed, policies, put};
 
+/// Makes a new Envoy die after it has closed the admin interface of the old one.
+const DIES: &str = "[ $# = 1 ] || set -- \"$@\" --config-yaml '{static_resources: {clusters: [{name: twice}, {name: twice}]}}'";
+
 /// The Envoys that were started below a folder with hot restarts. Dropping it kills them, and their programs then end too.
 struct Envoys(PathBuf);
 
@@ -75,9 +78,7 @@ async fn a_hot_restart_fails_no_call_and_closes_no_stream_until_a_permission_is_
     install(&installed, &real, "[ $1 != --hot-restart-version ] || exec echo 12.1");
     let outcome = restart(&bed, "backend-1").await;
     assert!(matches!(&outcome, Outcome::Impossible(why) if why.contains("12.1")), "{outcome:?}");
-    // This Envoy dies after it has closed the admin interface of the old one.
-    let dies = "[ $# = 1 ] || set -- \"$@\" --config-yaml '{static_resources: {clusters: [{name: twice}, {name: twice}]}}'";
-    install(&installed, &real, dies);
+    install(&installed, &real, DIES);
     let outcome = restart(&bed, "backend-1").await;
     assert!(matches!(&outcome, Outcome::Failed(why) if why.contains("twice")), "{outcome:?}");
     install(&installed, &real, "");
@@ -105,4 +106,32 @@ async fn a_hot_restart_fails_no_call_and_closes_no_stream_until_a_permission_is_
     }
     bed.reopen().await;
     assert!(!bed.clouds.log("west").contains("another proxy calls itself"));
+}
+
+#[tokio::test]
+async fn check_names_a_sidecar_that_measures_no_latency_after_a_failed_hot_restart() {
+    let data = tempfile::tempdir().unwrap();
+    let _envoys = Envoys(data.path().to_owned());
+    let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
+        return;
+    };
+    let installed = data.path().join("envoy");
+    let real = std::mem::replace(&mut clouds.paths.envoy, installed.clone());
+    install(&installed, &real, "");
+    clouds.sidecar_flags.push("--hot-restart=1h");
+    let (bed, _servers) = Bed::start(clouds).await;
+    // The first Envoy ends before it has disturbed the old one.
+    for (proxy, lines) in [("backend-1", "[ $# = 1 ] || exit 1"), ("frontend", DIES)] {
+        install(&installed, &real, lines);
+        assert!(matches!(restart(&bed, proxy).await, Outcome::Failed(_)), "{proxy}");
+    }
+    let check = async || {
+        let (_, text) = bed.clouds.ursactl(&["check"]).await.unwrap();
+        Vec::from_iter(text.split_whitespace()).join(" ")
+    };
+    let slowly = |what| wait::Wait::new(what).max_pause(Duration::from_secs(2));
+    slowly("check warns").for_state(&check, |text| text.contains("raise no alarm: frontend")).await;
+    install(&installed, &real, "");
+    assert!(matches!(restart(&bed, "frontend").await, Outcome::Done(_)));
+    slowly("the warning ends").for_state(&check, |text| !text.contains("measure no latency")).await;
 }

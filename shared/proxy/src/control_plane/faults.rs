@@ -40,6 +40,9 @@ const HANDSHAKES: &str = "/stats?usedonly&type=Counters&filter=%5Elistener%5C..%
 /// `configuration/upstream/cluster_manager/cluster_stats`.
 const EXPORTS: &str = "/stats?usedonly&type=Counters&filter=%5Ecluster%5C.system_mesh(trace%7Caccesslog%7Cmetric_otel)_.%2A\
     %5C.upstream_(rq_4xx%7Crq_5xx%7Ccx_none_healthy%7Ccx_connect_fail)%24%7C%5Eaccess_logs%5C..%2A%5C.logs_dropped%24";
+/// The query for a gauge that Envoy updates whenever it merges its histograms, at least every 5 s. A new Envoy ends that timer in the old
+/// one, even if the hot restart then fails. Source: Envoy, `shutdownAdmin` in `source/server/server.cc`.
+const UPTIME: &str = "/stats?type=Gauges&filter=%5Eserver%5C.uptime%24";
 /// Name prefixes of the collectors' clusters. A failed gRPC call has the status 200, and only `rq_error` of the host counts it.
 const COLLECTORS: [&str; 3] = ["system_meshtrace_", "system_meshaccesslog_", "system_meshmetric_otel_"];
 /// Interval between checks, and timeout of a connection to an application.
@@ -66,6 +69,7 @@ struct Report {
     handshakes: Vec<u16>,
     address_lost: bool,
     collector_failing: bool,
+    latency_unmeasured: bool,
     captures_all: bool,
 }
 
@@ -82,6 +86,8 @@ pub(crate) struct Faults {
     handshakes: VecDeque<BTreeMap<u16, u64>>,
     /// The last readings of the failed exports, by the name of Envoy's counter. The newest is first.
     exports: VecDeque<BTreeMap<String, u64>>,
+    /// The last two readings of [`UPTIME`] since a hot restart was tried.
+    uptimes: [Option<u64>; 2],
     address: Option<OwnAddress>,
     /// Finds out whether the machine redirects all outbound connections.
     read_capture: fn() -> bool,
@@ -103,6 +109,7 @@ impl Faults {
             sender: json!({"mesh": mesh, "name": name, "instance": instance}),
             is_redirected,
             address: dataplane.and_then(OwnAddress::of),
+            uptimes: [None; 2],
             exports: [BTreeMap::new()].into(),
             applications: BTreeMap::new(),
             handshakes: [BTreeMap::new()].into(),
@@ -137,7 +144,7 @@ impl Faults {
                     // The zone drops a report that arrives before Envoy's first connection.
                     let is_new = confirmed.as_ref() != Some(&report) || (is_starting && report.captures_all);
                     if (is_new && retry.has_passed())
-                        || (repeat.has_passed() && (!self.applications.is_empty() || report.collector_failing || report.captures_all))
+                        || (repeat.has_passed() && (!self.applications.is_empty() || report != Report::default()))
                     {
                         repeat.renew(if report == Report::default() {
                             REPEAT_HEALTHY
@@ -179,6 +186,11 @@ impl Faults {
             self.handshakes.truncate(READINGS);
             self.handshakes.push_front(reading);
         }
+        if is_due && admin.is_pinned() {
+            let mut uptime = None;
+            admin.lines(UPTIME, |line| uptime = counter(line).map(|(_, seconds)| seconds)).await?;
+            self.uptimes = [uptime, self.uptimes[0]];
+        }
         if is_due {
             let (mut reading, before) = (BTreeMap::new(), failing(&self.exports));
             admin.lines(EXPORTS, |line| reading.extend(counter(line))).await?;
@@ -214,6 +226,7 @@ impl Faults {
             },
             address_lost,
             collector_failing: !failing(&self.exports).is_empty(),
+            latency_unmeasured: matches!(self.uptimes, [Some(now), Some(before)] if now == before),
             captures_all: self.captures_all,
         }
     }
@@ -245,6 +258,7 @@ impl Faults {
         let mut body = self.sender.clone();
         (body["inbounds"], body["handshakes"]) = (json!(report.inbounds), json!(report.handshakes));
         (body["addressLost"], body["collectorFailing"]) = (json!(report.address_lost), json!(report.collector_failing));
+        body["latencyUnmeasured"] = json!(report.latency_unmeasured);
         body["capturesAll"] = json!(report.captures_all);
         body["dataplaneToken"] = json!(self.token.get());
         let body = Bytes::from(body.to_string());

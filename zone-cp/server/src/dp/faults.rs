@@ -25,7 +25,7 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
     kind::dataplane::Dataplane,
     labels::MAX_LABELS,
-    proxy_faults::{self, ADDRESS_LOST, CAPTURES_ALL, COLLECTOR_FAILING, DISCONNECTED, PortFault},
+    proxy_faults::{self, ADDRESS_LOST, CAPTURES_ALL, COLLECTOR_FAILING, DISCONNECTED, LATENCY_UNMEASURED, PortFault},
 };
 use ursa_zone_world::{phase, proxy::ProxyId};
 
@@ -50,6 +50,8 @@ struct Report {
     address_lost: bool,
     /// Whether exports to a collector keep failing.
     collector_failing: bool,
+    /// Whether Envoy has stopped merging its histograms.
+    latency_unmeasured: bool,
     /// Whether the machine redirects all outbound connections.
     captures_all: bool,
 }
@@ -110,6 +112,7 @@ fn labels(stored: &Resource, report: &Report) -> Labels {
     let of_proxy = [
         report.address_lost.then_some(ADDRESS_LOST),
         report.collector_failing.then_some(COLLECTOR_FAILING),
+        report.latency_unmeasured.then_some(LATENCY_UNMEASURED),
         report.captures_all.then_some(CAPTURES_ALL),
     ];
     let all = all.chain(
