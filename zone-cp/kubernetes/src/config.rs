@@ -25,6 +25,10 @@ pub struct Config {
     pub service: String,
     /// The image of the sidecars that Pods get.
     pub sidecar_image: String,
+    /// Names of the Secrets with which Pods pull that image. Each namespace needs its own copies. Default: none.
+    pub sidecar_pull_secrets: Vec<String>,
+    /// Whether an upgrade of proxies tries the new sidecar in a trial Pod before it restarts a workload. Default true.
+    pub trial_pods: bool,
     /// The `resources` of a sidecar's container.
     pub sidecar_resources: ResourceRequirements,
     /// The `resources` of the init container that redirects a Pod's traffic. Default: those of the sidecar.
@@ -73,6 +77,8 @@ impl Default for Config {
             pod: String::new(),
             service: "ursa-zone-cp".into(),
             sidecar_image: "localhost/ursa-proxy:".to_owned() + env!("CARGO_PKG_VERSION"),
+            sidecar_pull_secrets: Vec::new(),
+            trial_pods: true,
             sidecar_resources: requirements("50m", "64Mi", "512Mi"),
             init_resources: None,
             container_patches: Vec::new(),

@@ -12,7 +12,8 @@ use serde_json::json;
 pub(super) use self::{annotations::ignored, containers::default_seccomp};
 use self::{
     changes::{ANNOTATIONS, Changes, INIT_CONTAINERS, LABELS, VOLUMES, all_containers, applications},
-    containers::{CA_VARIABLE, CONTROL_PLANE, INSTALL, TRANSPARENT},
+    containers::{CA_VARIABLE, CONTROL_PLANE, IMAGE_VARIABLE, INSTALL, TRANSPARENT},
+    platform::POD_SECURITY,
 };
 use super::{
     patches::{self, Patches},
@@ -23,6 +24,7 @@ mod again;
 mod annotations;
 pub(super) mod changes;
 mod containers;
+pub(super) mod platform;
 mod probes;
 pub(super) mod resources;
 
@@ -38,8 +40,6 @@ pub(super) const ENABLED: [&str; 3] = ["enabled", "true", "yes"];
 /// The values of a label or annotation that switch something off.
 pub(super) const DISABLED: [&str; 3] = ["disabled", "false", "no"];
 pub(super) const MESH: &str = "kuma.io/mesh";
-/// The user that the sidecar runs as: its own connections are not redirected.
-const USER: i64 = 5678;
 /// Annotation: seconds between the start of a Pod's termination and the stop of its application. 0 disables the delay.
 const STOP_DELAY: &str = "ursa.io/stop-delay";
 pub(super) const READINESS: u16 = 9902;
@@ -76,10 +76,16 @@ const SPIRE: &str = "k8s.kuma.io/spire-support";
 /// get without the plugin.
 pub(super) const REDIRECT: &str = "ursa.io/redirect";
 
-/// Sidecar settings that all Pods share.
+/// The settings of sidecars. The webhook adapts a copy to each Pod's namespace.
 #[derive(Clone, Debug)]
 pub(super) struct Sidecar {
     pub(super) image: String,
+    /// Names of the Secrets with which a Pod pulls the image.
+    pub(super) pull_secrets: Vec<String>,
+    /// The user and group that the sidecar runs as.
+    pub(super) user: i64,
+    /// The cluster IP of the control plane, for a Pod that cannot resolve its name.
+    pub(super) control_plane_ip: Option<String>,
     /// URL of this control plane, with a host name that its certificate is valid for.
     pub(super) control_plane: String,
     pub(super) zone: String,
@@ -102,8 +108,13 @@ pub(super) enum Error {
     HostNetwork,
     #[error("annotation {key} must be {wanted}")]
     Annotation { key: &'static str, wanted: &'static str },
-    #[error("container {container} runs as user {USER}, which is the sidecar's")]
-    User { container: String },
+    #[error("container {container} runs as user {user}, which is the sidecar's")]
+    User { container: String, user: i64 },
+    #[error(
+        "the Pod security level {0} refuses the init container {INIT}: set cni.enabled=true in the zone's chart, \
+         or remove the namespace's label {POD_SECURITY}"
+    )]
+    PodSecurity(String),
     #[error("container {container} listens on port {port}, which is the sidecar's: let the application listen at another one")]
     Port { container: String, port: u16 },
     #[error(
@@ -177,7 +188,7 @@ fn inject(
         return Err(must_be(GATEWAY, "enabled, or absent"));
     }
     let probe_port = probe_port(pod)?;
-    check_conflicts(spec, probe_port)?;
+    check_conflicts(spec, sidecar.user, probe_port)?;
     // Change the Pod's own containers first, because the new init containers shift their indexes.
     let mut changes = Changes::default();
     let (mut probe_paths, mut not_redirected) = (BTreeSet::new(), BTreeSet::from([READINESS]));
@@ -217,6 +228,11 @@ fn inject(
     };
     let readable = Vec::from_iter(injected.iter().filter_map(|container| Container::deserialize(container).ok()));
     warnings.extend(resources::lost_class(spec, &readable));
+    resources::add_to_pod(spec, &readable, &mut changes);
+    if !sidecar.cni && sidecar.user != platform::DEFAULT_USER {
+        warnings.push(format!("container {INIT} runs as root, outside of the namespace's user IDs: set cni.enabled=true in the zone's chart"));
+    }
+    platform::add_access(spec, sidecar, &mut changes);
     if spec.init_containers.is_none() {
         changes.add(INIT_CONTAINERS, Vec::<Container>::new());
     }
@@ -232,13 +248,13 @@ fn inject(
 }
 
 /// Refuses a Pod whose containers use the sidecar's user or one of its ports.
-fn check_conflicts(spec: &PodSpec, probe_port: u16) -> Result<(), Error> {
+fn check_conflicts(spec: &PodSpec, user: i64, probe_port: u16) -> Result<(), Error> {
     let pod_user = spec.security_context.as_ref().and_then(|context| context.run_as_user);
     for (_, container) in all_containers(spec) {
         let own_user = container.security_context.as_ref().and_then(|context| context.run_as_user);
         let name = || container.name.clone();
-        if own_user.or(pod_user) == Some(USER) {
-            return Err(Error::User { container: name() });
+        if own_user.or(pod_user) == Some(user) {
+            return Err(Error::User { container: name(), user });
         }
         for declared in container.ports.iter().flatten() {
             let is_tcp = declared.protocol.as_deref().is_none_or(|protocol| protocol == "TCP");
@@ -296,6 +312,7 @@ fn marked(pod: &Pod, spec: &PodSpec, sidecar: &Sidecar) -> BTreeMap<String, Stri
     // Remove the annotation in case it was copied from another Pod. A copied annotation would make the CNI plugin redirect this Pod's
     // traffic.
     all.remove(REDIRECT);
+    platform::allow_scale_down(&mut all);
     let first = spec.containers.first().map(|first| first.name.clone()).unwrap_or_default();
     all.entry("kubectl.kubernetes.io/default-container".into()).or_insert(first);
     all
@@ -355,22 +372,24 @@ pub(super) fn control_plane(pod: &Pod) -> Option<&str> {
     flag(sidecar, CONTROL_PLANE)
 }
 
+/// Returns the container of a Pod's sidecar, or of a Gateway's proxy.
+pub(super) fn sidecar_of(pod: &Pod) -> Option<&Container> {
+    let spec = pod.spec.as_ref()?;
+    spec.init_containers.iter().flatten().chain(&spec.containers).find(|container| container.name == SIDECAR)
+}
+
+fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
+    container.env.iter().flatten().find(|variable| variable.name == name)?.value.as_deref()
+}
+
 /// Returns the CA with which a Pod's sidecar verifies the control plane.
 pub(super) fn trusted_ca(pod: &Pod) -> Option<&str> {
-    let spec = pod.spec.as_ref()?;
-    let sidecar = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .chain(&spec.containers)
-        .find(|container| container.name == SIDECAR)?;
-    sidecar
-        .env
-        .iter()
-        .flatten()
-        .find(|variable| variable.name == CA_VARIABLE)?
-        .value
-        .as_deref()
+    variable(sidecar_of(pod)?, CA_VARIABLE)
+}
+
+/// Returns the image that the zone gave a sidecar. Releases before 0.6 did not record it.
+pub(super) fn injected_image(sidecar: &Container) -> Option<&str> {
+    variable(sidecar, IMAGE_VARIABLE)
 }
 
 fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {

@@ -149,6 +149,9 @@ impl Replica {
         };
         let sidecar = inject::Sidecar {
             image: config.sidecar_image.clone(),
+            pull_secrets: config.sidecar_pull_secrets.clone(),
+            user: inject::platform::DEFAULT_USER,
+            control_plane_ip: None,
             control_plane: url(config, service),
             zone: place.zone.clone(),
             spire: config.spire,

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{LimitRange, Namespace, Pod, ResourceQuota};
-use kube::{Api, Client, ResourceExt, api::ListParams};
+use k8s_openapi::api::core::v1::{LimitRange, Namespace, Pod, ResourceQuota, Service};
+use kube::{Api, Client, api::{ListParams, ObjectMeta}};
 use tracing::warn;
 use ursa_runtime::{error::Chain, lease::within};
 
 use super::Refusal;
 use crate::{
     Config,
-    inject::{self, Injection, MESH, Sidecar, resources},
+    inject::{self, Injection, Sidecar, platform, resources},
     patches::ContainerPatches,
 };
 
@@ -37,32 +37,42 @@ impl Injector {
         if inject::opts_out(pod) {
             return Ok(None);
         }
-        let mesh = self.mesh(pod, namespace).await?;
+        let of_namespace = self.namespace(namespace).await?;
+        let mesh = inject::chosen_mesh(&[&pod.metadata, &of_namespace]).map_err(Refusal::invalid)?;
         let patches = self.patches.of_pod(pod).await.map_err(|error| match error.is_retryable() {
             true => Refusal::unavailable(error),
             false => Refusal::invalid(error),
         })?;
         let mut sidecar = self.sidecar.clone();
+        sidecar.user = platform::user_in(&of_namespace).map_err(Refusal::invalid)?;
+        if let Some(spec) = pod.spec.as_ref().filter(|_| inject::sidecar_of(pod).is_none()) {
+            platform::check_pod_security(spec, &of_namespace, &sidecar).map_err(Refusal::invalid)?;
+            if platform::lacks_cluster_dns(spec) {
+                sidecar.control_plane_ip = Box::pin(self.control_plane_ip()).await?;
+            }
+        }
         let needs_limit = sidecar.alone_lacks_cpu_limit(pod) && self.requires_cpu_limit(namespace).await;
         let warning = needs_limit.then(|| sidecar.limit_cpu());
-        let mut injection = inject::patch(pod, &mesh, &sidecar, &patches).map_err(Refusal::invalid)?;
+        let mut injection = inject::patch(pod, mesh, &sidecar, &patches).map_err(Refusal::invalid)?;
         if let Some(injection) = &mut injection {
             injection.warnings.extend(warning);
         }
         Ok(injection)
     }
 
-    /// Returns the mesh that the Pod's label names, or else its namespace's label.
-    async fn mesh(&self, pod: &Pod, namespace: &str) -> Result<String, Refusal> {
-        if let Some(mesh) = pod.labels().get(MESH) {
-            return Ok(mesh.clone());
-        }
-        let found = Api::<Namespace>::all(self.client.clone()).get_opt(namespace).await;
-        let found = found
-            .map_err(|error| Refusal::unavailable(format!("cannot read which mesh the namespace is in; try again: {}", Chain(&error))))?;
-        let of_namespace = found.unwrap_or_default().metadata;
-        let mesh = inject::chosen_mesh(&[&pod.metadata, &of_namespace]).map_err(Refusal::invalid)?;
-        Ok(mesh.to_owned())
+    async fn namespace(&self, name: &str) -> Result<ObjectMeta, Refusal> {
+        let found = Api::<Namespace>::all(self.client.clone()).get_opt(name).await;
+        let found = found.map_err(|error| Refusal::unavailable(format!("cannot read the namespace; try again: {}", Chain(&error))))?;
+        Ok(found.unwrap_or_default().metadata)
+    }
+
+    /// Returns the cluster IP of the Service that sidecars call.
+    async fn control_plane_ip(&self) -> Result<Option<String>, Refusal> {
+        let host = self.sidecar.control_plane_host();
+        let (name, namespace) = host.strip_suffix(".svc").and_then(|host| host.split_once('.')).unwrap_or_default();
+        let found = Api::<Service>::namespaced(self.client.clone(), namespace).get(name).await;
+        let found = found.map_err(|error| Refusal::unavailable(format!("cannot read the Service {host}; try again: {}", Chain(&error))))?;
+        Ok(found.spec.and_then(|spec| spec.cluster_ip))
     }
 
     /// Whether the API server would refuse a container without a CPU limit in this namespace. If that is unknown, the sidecar gets no limit.

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     gateway_api::gateway::{GatewayOptions, GatewaySpec, Infrastructure, ListenerSpec},
-    inject::{MESH, chosen_mesh},
+    inject::{MESH, chosen_mesh, platform},
     routes::ConditionFailure,
 };
 
@@ -30,6 +30,8 @@ const SERVICE_TYPES: [&str; 3] = ["LoadBalancer", "NodePort", "ClusterIP"];
 
 pub(super) struct Settings {
     pub(super) mesh: String,
+    /// The user that the proxies run as.
+    pub(super) user: i64,
     pub(super) client_address: Option<ClientAddress>,
     pub(super) http: HttpOptions,
     pub(super) service_type: &'static str,
@@ -48,6 +50,7 @@ impl Settings {
         let spec = stored.spec::<MeshGateway>().ok();
         Self {
             mesh: stored.key.mesh().to_owned(),
+            user: platform::DEFAULT_USER,
             client_address: spec.as_ref().and_then(|spec| spec.client_address),
             http: spec.and_then(|spec| spec.http).unwrap_or_default(),
             service_type: SERVICE_TYPES[0],
@@ -117,8 +120,10 @@ impl Settings {
         let Some(service_type) = SERVICE_TYPES.into_iter().find(|known| known.eq_ignore_ascii_case(wanted)) else {
             return invalid(format!("annotation {SERVICE_TYPE} must be one of: {}", SERVICE_TYPES.join(", ")));
         };
+        let user = of_namespace.map_or(Ok(platform::DEFAULT_USER), |namespace| platform::user_in(&namespace.metadata));
         Ok(Self {
             mesh: mesh.to_owned(),
+            user: user.or_else(|why| invalid(why.to_string()))?,
             client_address: annotation(CLIENT_ADDRESS).map(client_address).transpose()?,
             http: http_options(annotation)?,
             service_type,

@@ -80,9 +80,11 @@ pub(super) fn objects(gateway: &Gateway<'_>, settings: &Settings, sidecar: &Side
         (inject::GATEWAY, "enabled"),
         (inject::PROXY_ALONE, "true"),
     ];
+    let mut annotations = merged(&infrastructure.annotations, marks);
+    inject::platform::allow_scale_down(&mut annotations);
     let of_pod = ObjectMeta {
         labels: Some(merged(&labels, [(inject::MESH, &settings.mesh), (inject::INJECTION, "disabled")])),
-        annotations: Some(merged(&infrastructure.annotations, marks)),
+        annotations: Some(annotations),
         ..ObjectMeta::default()
     };
     let metadata = ObjectMeta {
@@ -168,7 +170,8 @@ pub(super) fn budget(objects: &[(Type, Value)], inventory: &Inventory) -> Option
 
 /// Builds the Pod template. It names no ports, so a new listener restarts no Pod. It meets the Pod security level `restricted`.
 fn pod(account: &str, selector: &LabelSelector, settings: &Settings, sidecar: &Sidecar) -> PodSpec {
-    let (container, volumes) = inject::proxy_alone(&settings.mesh, sidecar, STOP_DELAY);
+    let sidecar = Sidecar { user: settings.user, ..sidecar.clone() };
+    let (container, volumes) = inject::proxy_alone(&settings.mesh, &sidecar, STOP_DELAY);
     let low_ports = Sysctl {
         name: "net.ipv4.ip_unprivileged_port_start".into(),
         value: "0".into(),
@@ -189,6 +192,7 @@ fn pod(account: &str, selector: &LabelSelector, settings: &Settings, sidecar: &S
             ..PodSecurityContext::default()
         }),
         topology_spread_constraints: Some(vec![spread]),
+        image_pull_secrets: Some(sidecar.image_pull_secrets()).filter(|all| !all.is_empty()),
         containers: vec![container],
         volumes: Some(volumes),
         ..PodSpec::default()

@@ -1,7 +1,8 @@
 //! Handles a Pod that already has a sidecar. The sidecar is not injected again, because other webhooks may have changed it, for example its
 //! image registry. There are two such Pods:
 //!
-//! - Another webhook changed the Pod after injection, so the API server calls this one again. New containers may have probes.
+//! - Another webhook changed the Pod after injection, so the API server calls this one again. New containers may have probes, or
+//!   come before the sidecar.
 //! - The Pod is a copy. `kubectl debug --copy-to` keeps the containers, and removes the labels and annotations.
 
 use std::collections::BTreeSet;
@@ -12,7 +13,7 @@ use serde_json::json;
 
 use super::{
     Error, INIT, INJECTED, MESH, READINESS, REDIRECT, SIDECAR, Sidecar, annotation,
-    changes::{ANNOTATIONS, Changes, LABELS, all_containers},
+    changes::{ANNOTATIONS, Changes, INIT_CONTAINERS, LABELS, all_containers},
     containers::{self, CNI_FLAG, MESH_FLAG, PROBE_PORT_FLAG, TOKEN_FLAG},
     flag, marked, probe_port, probes,
 };
@@ -53,6 +54,12 @@ pub(super) fn changes(pod: &Pod, spec: &PodSpec, sidecar: &Sidecar) -> Result<Ch
     }
     if annotations != *pod.annotations() {
         changes.add(ANNOTATIONS, annotations);
+    }
+    // A container has no network between the redirection and the sidecar. One that runs before `INIT` has the network without the mesh.
+    let init = spec.init_containers.as_deref().unwrap_or_default();
+    let redirected = init.iter().position(|container| container.name == INIT).map_or(0, |at| at + 1);
+    if let Some(at) = init.iter().position(|container| is_ours(&container)).filter(|at| *at > redirected) {
+        changes.move_item(INIT_CONTAINERS, at, redirected);
     }
     Ok(changes)
 }

@@ -1,6 +1,6 @@
 //! Builds the JSON Patch for a Pod. The patch names only what changes, so the Pod keeps the fields that this program's types do not have.
 
-use json_patch::{AddOperation, Patch, PatchOperation, RemoveOperation, jsonptr::PointerBuf};
+use json_patch::{AddOperation, MoveOperation, Patch, PatchOperation, RemoveOperation, jsonptr::PointerBuf};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde::Serialize;
 use serde_json::json;
@@ -19,6 +19,22 @@ impl Changes {
     pub(crate) fn add(&mut self, path: &str, value: impl Serialize) {
         let (path, value) = (PointerBuf::from_tokens(path.split('/')), json!(value));
         self.0.push(PatchOperation::Add(AddOperation { path, value }));
+    }
+
+    /// Adds the items that a list lacks. `known` is `None` if the list does not exist.
+    pub(super) fn append<T: Serialize + PartialEq>(&mut self, path: &str, known: Option<&[T]>, items: Vec<T>) {
+        if known.is_none() && !items.is_empty() {
+            return self.add(path, items);
+        }
+        for item in items.iter().filter(|item| !known.unwrap_or_default().contains(item)) {
+            self.add(&format!("{path}/-"), item);
+        }
+    }
+
+    /// Moves an item within a list.
+    pub(super) fn move_item(&mut self, list: &str, from: usize, to: usize) {
+        let [from, path] = [from, to].map(|index| PointerBuf::from_tokens(format!("{list}/{index}").split('/')));
+        self.0.push(PatchOperation::Move(MoveOperation { from, path }));
     }
 
     pub(super) fn remove(&mut self, path: &str) {

@@ -11,7 +11,7 @@ use k8s_openapi::{
     apimachinery::pkg::{api::resource::Quantity, util::intstr::IntOrString},
 };
 
-use super::{EXCLUSIONS, Error, GATEWAY, INIT, READINESS, REDIRECT, SIDECAR, Sidecar, USER, annotation, annotations};
+use super::{EXCLUSIONS, Error, GATEWAY, INIT, READINESS, REDIRECT, SIDECAR, Sidecar, annotation, annotations};
 use crate::identity::AUDIENCE;
 
 pub(super) const TRANSPARENT: &str = "--transparent-proxy";
@@ -22,9 +22,11 @@ pub(super) const PROBE_PORT_FLAG: &str = "--app-probe-port=";
 pub(super) const CNI_FLAG: &str = "--cni-flags=$(CNI_FLAGS)";
 /// The sidecar's environment variable with the CA of the control plane.
 pub(super) const CA_VARIABLE: &str = "KUMA_CONTROL_PLANE_CA_CERT";
+/// The sidecar's environment variable with the image that the zone has injected. A ContainerPatch or a webhook may change the image itself.
+pub(super) const IMAGE_VARIABLE: &str = "INJECTED_IMAGE";
 /// The arguments of [`INIT`] before its flags.
 pub(super) const INSTALL: [&str; 2] = ["transparent-proxy", "install"];
-const WORK_VOLUME: &str = "ursa-sidecar";
+pub(super) const WORK_VOLUME: &str = "ursa-sidecar";
 const TOKEN_VOLUME: &str = "ursa-token";
 pub(super) const SPIRE_VOLUME: &str = "kuma-spire-agent-socket";
 const SPIRE_FOLDER: &str = "/run/spire/sockets";
@@ -32,7 +34,7 @@ const SPIRE_FOLDER: &str = "/run/spire/sockets";
 /// Returns the flags of `transparent-proxy install` for a Pod. `not_redirected` are the inbound ports that bypass the sidecar.
 pub(super) fn redirect_flags(pod: &Pod, sidecar: &Sidecar, not_redirected: &BTreeSet<u16>) -> Result<Vec<String>, Error> {
     let mut flags: Vec<String> = ["--capture-all", "--redirect-ssh", "--redirect-dns"].map(String::from).into();
-    flags.push(format!("--kuma-dp-user={USER}"));
+    flags.push(format!("--kuma-dp-user={}", sidecar.user));
     flags.extend(not_redirected.iter().copied().map(excluded));
     if annotation(pod, GATEWAY).is_some() {
         flags.push("--redirect-inbound=false".to_owned());
@@ -118,6 +120,7 @@ pub(super) fn proxy(mesh: &str, sidecar: &Sidecar) -> Container {
             field_variable("POD_NAMESPACE", "metadata.namespace"),
             field_variable("POD_IP", "status.podIP"),
             variable(CA_VARIABLE, &sidecar.ca_pem),
+            variable(IMAGE_VARIABLE, &sidecar.image),
         ]),
         // A gateway in a drained zone reports that it is not ready. This probe ignores the drain, so that the kubelet does not restart the
         // gateway.
@@ -128,7 +131,7 @@ pub(super) fn proxy(mesh: &str, sidecar: &Sidecar) -> Container {
         }),
         resources: Some(sidecar.resources.clone()),
         volume_mounts: Some(vec![mount(WORK_VOLUME, "/tmp", false), mount(TOKEN_VOLUME, "/var/run/ursa", true)]),
-        ..dataplane(SIDECAR, sidecar, args, USER, None)
+        ..dataplane(SIDECAR, sidecar, args, sidecar.user, None)
     }
 }
 

@@ -8,7 +8,7 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 
-use super::{SIDECAR, Sidecar, changes::all_containers};
+use super::{SIDECAR, Sidecar, changes::{Changes, all_containers}};
 use crate::patches::Patches;
 
 const CPU: &str = "cpu";
@@ -100,4 +100,39 @@ pub(super) fn lost_class(spec: &PodSpec, injected: &[Container]) -> Option<Strin
          to keep the class, set equal requests and limits in the chart value dataPlane.resources"
             .to_owned()
     })
+}
+
+/// Parses a quantity into thousandths of its unit. Source: the API reference of Kubernetes, "Quantity".
+fn millis(quantity: &Quantity) -> Option<i128> {
+    let number = quantity.0.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let suffix = quantity.0.get(number.len()..)?;
+    let decimal = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"].into_iter().zip((-2..).map(|power| 1000_f64.powi(power)));
+    let binary = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].into_iter().zip((1..).map(|power| 1000.0 * 1024_f64.powi(power)));
+    let (_, factor) = decimal.chain(binary).find(|(known, _)| *known == suffix)?;
+    format!("{:.0}", number.parse::<f64>().ok()? * factor).parse().ok()
+}
+
+fn sum(one: &Quantity, other: &Quantity) -> Option<String> {
+    const MEBI: i128 = 1024 * 1024 * 1000;
+    let sum = millis(one)?.checked_add(millis(other)?)?;
+    Some(if sum % MEBI == 0 { format!("{}Mi", sum / MEBI) } else { format!("{sum}m") })
+}
+
+/// Adds the sidecar's share to the requests and limits of the Pod as a whole. The API server refuses a Pod that requests less than its
+/// containers. Source: Kubernetes, `validatePodResourceConsistency`.
+pub(super) fn add_to_pod(spec: &PodSpec, injected: &[Container], changes: &mut Changes) {
+    let Some((pod, own)) = spec.resources.as_ref().zip(injected.last().and_then(|sidecar| sidecar.resources.as_ref())) else {
+        return;
+    };
+    for name in [CPU, MEMORY] {
+        let (request, limit) = (quantity(&pod.requests, name), quantity(&pod.limits, name));
+        let own_request = quantity(&own.requests, name).or(quantity(&own.limits, name));
+        // A limit that equals its request stays equal, so that the Pod keeps the class `Guaranteed`.
+        let own_limit = quantity(&own.limits, name).filter(|_| request.and_then(millis) != limit.and_then(millis));
+        for (field, given, share) in [("requests", request, own_request), ("limits", limit, own_limit.or(own_request))] {
+            if let Some(sum) = given.zip(share).and_then(|(given, share)| sum(given, share)) {
+                changes.add(&format!("spec/resources/{field}/{name}"), sum);
+            }
+        }
+    }
 }

@@ -4,11 +4,15 @@ use super::{containers::SPIRE_VOLUME, *};
 
 mod copies;
 mod limits;
+mod neighbours;
 
 fn sidecar() -> Sidecar {
     Sidecar {
         zone: "east".into(),
         image: "localhost/ursa-proxy:1".into(),
+pull_secrets: Vec::new(),
+user: 5678,
+control_plane_ip: None,
         control_plane: "https://zone-cp.ursa-system.svc:5678".into(),
         ca_pem: "PEM".into(),
         spire: false,
@@ -129,9 +133,9 @@ fn some_pods_get_none() {
             .unwrap_err()
             .contains("hostNetwork")
     );
-    let own = json!([{"name": "web", "securityContext": {"runAsUser": USER}}]);
+    let own = json!([{"name": "web", "securityContext": {"runAsUser": platform::DEFAULT_USER}}]);
     assert!(of(json!({"spec": {"containers": own}})).unwrap_err().contains("web"));
-    let all = of(json!({"spec": {"containers": containers, "securityContext": {"runAsUser": USER}}}));
+    let all = of(json!({"spec": {"containers": containers, "securityContext": {"runAsUser": platform::DEFAULT_USER}}}));
     assert!(all.unwrap_err().contains("web"));
     let taken = json!([{"name": "web", "ports": [{"containerPort": PROBES}]}]);
     assert!(of(json!({"spec": {"containers": taken}})).unwrap_err().contains(PROBE_PORT));
