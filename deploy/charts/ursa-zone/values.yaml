@@ -59,6 +59,7 @@ scaleFromZero:
 # `ursactl upgrade proxies` restarts the workloads whose sidecars are outdated: docs/operate/upgrade-proxies.md.
 restartWorkloads:
   enabled: false                # the control plane may change workloads, and create and delete Pods, in all namespaces
+  trialPods: true               # a trial Pod must start the new sidecar before its workload restarts
 
 # The way into this cluster for other zones, and out of it to servers that are not in the mesh.
 ingress:

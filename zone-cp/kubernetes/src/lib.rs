@@ -198,7 +198,7 @@ impl Cluster {
                 }
             };
             Ok(Ok(Self {
-                restarts: Restarts::new(&client, &config.sidecar_image),
+                restarts: Restarts::new(&client, config),
                 client,
                 config: config.clone(),
                 active,

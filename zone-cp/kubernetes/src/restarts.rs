@@ -1,37 +1,42 @@
-//! Restarts the workloads whose Pods have another sidecar image than the one that this zone injects.
+//! Replaces the Pods that have another sidecar image than the one that this zone injects. Each order takes one [`Step`] for a workload, and
+//! only after a [`trial`] has shown that the new sidecar starts there.
 //!
-//! A restart changes an annotation of the Pod template, as `kubectl rollout restart` does. The workload's controller then replaces the Pods
-//! by its own strategy, and ignores disruption budgets. So a restart begins only if the budgets allow as many unavailable Pods as that
-//! strategy does. Source: <https://kubernetes.io/docs/concepts/workloads/pods/disruptions/#pod-disruption-budgets>.
+//! A controller replaces Pods by its own strategy, and ignores disruption budgets. So it is restarted only if the budgets allow as many
+//! unavailable Pods as that strategy does. Source: <https://kubernetes.io/docs/concepts/workloads/pods/disruptions/#pod-disruption-budgets>.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use k8s_openapi::api::{
-    core::v1::{ContainerStatus, Pod},
-    policy::v1::PodDisruptionBudget,
+use futures::{FutureExt, StreamExt};
+use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
+use kube::{
+    Api, Client, Error,
+    api::{DeleteParams, EvictParams, ListParams, Preconditions},
 };
-use kube::{Api, Client, Error, ResourceExt, api::ListParams};
 use parking_lot::Mutex;
 use tracing::info;
-use ursa_questions::upgrade::{Order, State, is_machine, unit_of_pod};
-use ursa_runtime::error::Chain;
+use ursa_questions::upgrade::{Order, State, is_machine};
+use ursa_runtime::{CancellationToken, error::Chain, lease::within};
 
-use crate::{
-    inject::{self, INIT, SIDECAR},
-    pod_state::is_ready,
-};
+use crate::Config;
 
 mod controller;
 #[cfg(test)]
 mod tests;
+mod trial;
+mod workload;
 
-use controller::{Controller, Owner};
+use controller::{Controller, Method};
+use trial::Trials;
+use workload::{Health, OutdatedPod, Workload, unsettled};
 
-/// The reasons for which the kubelet lets a container wait that it cannot run.
-const BROKEN: [&str; 4] = ["CrashLoopBackOff", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
+/// Maximum number of a workload's Pods that one order deletes.
+const MAX_REPAIRS: usize = 10;
+/// Maximum wait for an eviction. The client would repeat a refused one for minutes.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time in which a list of the outdated workloads reads their controllers. The others are listed as outdated.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of controllers that are read at once.
+const READS_AT_ONCE: usize = 16;
 
 /// Knows the sidecars of a cluster's workloads, and restarts workloads. Clones share what they know.
 #[derive(Clone)]
@@ -40,6 +45,8 @@ pub struct Restarts {
     /// The image that new sidecars get.
     image: Arc<str>,
     known: Arc<Mutex<Known>>,
+    /// `None` if trials are switched off.
+    trials: Option<Trials>,
 }
 
 #[derive(Default)]
@@ -50,92 +57,69 @@ struct Known {
     unsettled: BTreeMap<String, BTreeMap<(String, String), Workload>>,
 }
 
-/// A summary of one workload's outdated and unready Pods.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Workload {
-    /// The controllers of the outdated Pods. `None` stands for a Pod that no restart replaces.
-    owners: BTreeSet<Option<Owner>>,
-    outdated: usize,
-    /// The number of up-to-date Pods that are not ready.
-    unready: usize,
-    /// Why an up-to-date sidecar cannot run.
-    broken: Option<String>,
+/// The next change to the outdated Pods of one controller.
+#[derive(Debug)]
+enum Step<'a> {
+    /// Deletes Pods that are not ready. No budget counts them, and a StatefulSet would wait for them for ever.
+    Repair(Vec<&'a OutdatedPod>),
+    Restart,
+    Evict(&'a OutdatedPod),
 }
 
-/// Returns an image without its registry and path, which other webhooks often replace.
-fn short(image: &str) -> &str {
-    image.rsplit('/').next().unwrap_or(image)
-}
-
-/// Sums up the Pods of one namespace. `image` is that of an up-to-date sidecar.
-fn unsettled<'a>(pods: impl Iterator<Item = &'a Pod>, image: &str) -> BTreeMap<(String, String), Workload> {
-    let mut workloads: BTreeMap<_, Workload> = BTreeMap::new();
-    for pod in pods {
-        let mut containers = pod
-            .spec
-            .iter()
-            .flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
-        let Some(sidecar) = containers.find(|container| container.name == SIDECAR) else {
-            continue;
-        };
-        let is_outdated = sidecar.image.as_deref().map(short) != Some(short(image));
-        if !is_outdated && (is_ready(pod) || pod.metadata.deletion_timestamp.is_some()) {
-            continue;
-        }
-        let unit = unit_of_pod(&pod.namespace().unwrap_or_default(), &pod.name_any(), pod.labels());
-        let workload = workloads.entry((inject::mesh_of(pod).to_owned(), unit)).or_default();
-        if is_outdated {
-            workload.outdated += 1;
-            workload.owners.insert(Owner::of(pod));
-            continue;
-        }
-        workload.unready += 1;
-        let is_ours = |status: &&ContainerStatus| status.name == SIDECAR || status.name == INIT;
-        let statuses = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
-        for status in statuses.filter(is_ours) {
-            let reason = status.state.as_ref().and_then(|state| state.waiting.as_ref()?.reason.as_deref());
-            if let Some(reason) = reason.filter(|reason| BROKEN.contains(reason)) {
-                workload.broken = Some(format!("the container {} of Pod {} is in {reason}", status.name, pod.name_any()));
-            }
-        }
+/// Returns the step that is due, or why the workload must wait. `running` are the controllers that are replacing their Pods now.
+fn next_step<'a>(
+    workload: &'a Workload,
+    controller: &Controller,
+    budgets: &[PodDisruptionBudget],
+    running: &[&Controller],
+) -> Result<Option<Step<'a>>, String> {
+    let owner = &controller.owner;
+    controller.unavailable?;
+    let mut repairs = workload.pods(owner, Health::Down);
+    // An unready application may still work, as a member of a quorum does. So such Pods go one at a time.
+    if repairs.is_empty() && !workload.is_changing() {
+        repairs.extend(workload.pods(owner, Health::Unready).into_iter().next());
     }
-    workloads
-}
-
-impl Workload {
-    /// Returns the state of a workload whose restart has begun, or is not needed.
-    fn progress(&self) -> State {
-        match (&self.broken, self.outdated, self.unready) {
-            (Some(why), ..) => State::Failed(why.clone()),
-            (_, 0, 0) => State::Done,
-            (_, outdated, unready) => State::Busy(format!(
-                "Pods with the old sidecar: {outdated}; new Pods that are not ready: {unready}"
-            )),
-        }
+    if !repairs.is_empty() {
+        repairs.truncate(MAX_REPAIRS);
+        return Ok(Some(Step::Repair(repairs)));
     }
-
-    /// Returns the controllers to restart, or why a restart would not replace all outdated Pods.
-    fn controllers(&self) -> Result<Vec<&Owner>, String> {
-        let owners: Option<Vec<&Owner>> = self.owners.iter().map(Option::as_ref).collect();
-        owners.ok_or_else(|| "it is no Deployment, StatefulSet or DaemonSet: replace its Pods yourself".to_owned())
+    let ready = workload.pods(owner, Health::Ready).pop();
+    let Some(next) = ready.filter(|_| running.iter().all(|other| other.owner != *owner)) else {
+        return Ok(None);
+    };
+    match controller.method(budgets, running) {
+        Ok(Method::Restart) => Ok(Some(Step::Restart)),
+        Ok(Method::Evict) => Ok((workload.unready == 0).then_some(Step::Evict(next))),
+        Err(_) if workload.is_changing() => Ok(None),
+        Err(why) => Err(why),
     }
 }
 
 fn explain(error: Error) -> String {
     match error {
-        Error::Api(status) if status.code == 403 => {
+        Error::Api(status) if status.code == 403 && status.message.contains("is forbidden: User") => {
             "the zone may not restart workloads: set restartWorkloads.enabled in its chart".to_owned()
         }
+        Error::Api(status) => format!("the cluster's API refuses: {}", status.message),
         other => format!("the cluster's API fails: {}", Chain(&other)),
     }
 }
 
 impl Restarts {
-    pub(crate) fn new(client: &Client, image: &str) -> Self {
+    pub(crate) fn new(client: &Client, config: &Config) -> Self {
         Self {
             client: client.clone(),
-            image: image.into(),
+            image: config.sidecar_image.as_str().into(),
             known: Arc::default(),
+            trials: config.trial_pods.then(Trials::default),
+        }
+    }
+
+    /// Runs the trials until `cancel` fires.
+    pub(crate) async fn run_trials(self, cancel: CancellationToken) {
+        if let Some(trials) = &self.trials {
+            cancel.run_until_cancelled(trials.run(&self.client).boxed()).await;
         }
     }
 
@@ -167,73 +151,139 @@ impl Restarts {
     /// Follows an order for the `wanted` workloads, and returns their states. Without those, it lists the outdated workloads.
     ///
     /// # Errors
-    /// The Pods of the cluster are not known yet.
+    /// The Pods of the cluster are not known yet, or its API fails.
     pub async fn answer(&self, mesh: &str, order: Order, wanted: Option<&[String]>) -> Result<BTreeMap<String, State>, String> {
         let mut workloads = self.of_mesh(mesh)?;
         let (Some(wanted), Order::Upgrade(rollout)) = (wanted, order) else {
-            workloads.retain(|unit, workload| workload.outdated > 0 && wanted.is_none_or(|wanted| wanted.contains(unit)));
-            return Ok(self.look(workloads).await);
+            workloads.retain(|unit, workload| !workload.outdated.is_empty() && wanted.is_none_or(|wanted| wanted.contains(unit)));
+            return Ok(self.look(&workloads, wanted.is_none()).boxed().await);
         };
         let wanted = wanted.iter().filter(|unit| !is_machine(unit));
-        let wanted = wanted.map(|unit| (unit.clone(), workloads.remove(unit).unwrap_or_default()));
-        Ok(Box::pin(self.restart(wanted.collect(), &rollout.to_string())).await)
+        let wanted = wanted.map(|unit| (unit.clone(), workloads.remove(unit).unwrap_or_default())).collect();
+        self.upgrade(mesh, &wanted, rollout).boxed().await
     }
 
-    async fn look(&self, outdated: BTreeMap<String, Workload>) -> BTreeMap<String, State> {
+    /// Says which workloads can be upgraded. Only a `thorough` answer considers their strategies and budgets.
+    async fn look(&self, outdated: &BTreeMap<String, Workload>, thorough: bool) -> BTreeMap<String, State> {
         // The chart grants the right to list budgets together with the right to restart.
-        let budgets = Api::<PodDisruptionBudget>::all(self.client.clone());
-        let may_restart = budgets
-            .list_metadata(&ListParams::default().limit(1))
-            .await
-            .map(drop)
-            .map_err(explain);
-        let state = |workload: &Workload| match workload.controllers().and(may_restart.clone()) {
-            Ok(()) => State::Outdated(self.image.to_string()),
-            Err(why) => State::Blocked(why),
-        };
-        outdated.into_iter().map(|(unit, workload)| (unit, state(&workload))).collect()
-    }
-
-    /// Restarts the workloads that `rollout` has not restarted yet, as far as their budgets allow.
-    async fn restart(&self, workloads: BTreeMap<String, Workload>, rollout: &str) -> BTreeMap<String, State> {
-        let (mut states, mut controllers) = (BTreeMap::new(), Vec::new());
-        for (unit, workload) in workloads {
-            let state = match self.read(&workload).await {
-                Ok(read) => {
-                    controllers.extend(read.into_iter().map(|controller| (unit.clone(), controller)));
-                    workload.progress()
+        let budgets = Api::<PodDisruptionBudget>::all(self.client.clone()).list(&ListParams::default()).await.map_err(explain);
+        let (mut states, mut reads) = (BTreeMap::new(), Vec::new());
+        for (unit, workload) in outdated {
+            let state = match workload.controllers().and(budgets.as_ref().map_err(String::clone)) {
+                Ok(budgets) => {
+                    reads.extend(thorough.then(|| self.obstacle(unit, workload, &budgets.items).boxed()));
+                    State::Outdated(self.image.to_string())
                 }
                 Err(why) => State::Blocked(why),
             };
-            states.insert(unit, state);
+            states.insert(unit.clone(), state);
         }
-        let (running, due): (Vec<_>, Vec<_>) = controllers
-            .into_iter()
-            .partition(|(_, controller)| controller.is_restarted_for(rollout));
-        let mut running = Vec::from_iter(running.into_iter().map(|(_, controller)| controller));
-        for (unit, controller) in due {
-            match self.begin(&controller, &running, rollout).await {
-                Ok(()) => running.push(controller),
-                Err(why) => drop(states.insert(unit, State::Blocked(why))),
+        let mut reads = futures::stream::iter(reads).buffer_unordered(READS_AT_ONCE).boxed();
+        let all = async {
+            while let Some(blocked) = reads.next().await {
+                states.extend(blocked);
             }
-        }
+        };
+        let _is_late = within(READ_TIMEOUT, all).await.is_err();
         states
     }
 
-    async fn read(&self, workload: &Workload) -> Result<Vec<Controller>, String> {
-        let reads = workload
-            .controllers()?
-            .into_iter()
-            .map(|owner| Controller::read(&self.client, owner));
-        futures::future::try_join_all(reads).await.map_err(explain)
+    /// Returns the unit and its state, if waiting would not let the workload upgrade.
+    async fn obstacle(&self, unit: &str, workload: &Workload, budgets: &[PodDisruptionBudget]) -> Option<(String, State)> {
+        let controllers = self.read(workload).await.ok()?;
+        let why = controllers.iter().find_map(|controller| {
+            next_step(workload, controller, budgets, &[]).err()?;
+            controller.can_ever_restart(budgets).err()
+        })?;
+        Some((unit.to_owned(), State::Blocked(why)))
     }
 
-    /// Restarts one controller, unless it or a budget forbids that. `running` are the controllers that are replacing their Pods now.
-    async fn begin(&self, controller: &Controller, running: &[Controller], rollout: &str) -> Result<(), String> {
-        let budgets = Api::<PodDisruptionBudget>::namespaced(self.client.clone(), &controller.owner.namespace);
-        controller.may_restart(&budgets.list(&ListParams::default()).await.map_err(explain)?.items, running)?;
-        controller.restart(&self.client, rollout).await.map_err(explain)?;
-        info!(workload = %controller.owner, "restarted a workload, so that its Pods get the new sidecar");
+    async fn read(&self, workload: &Workload) -> Result<Vec<Controller>, Error> {
+        let mut all = Vec::new();
+        for owner in workload.controllers().unwrap_or_default() {
+            all.push(Controller::read(&self.client, owner).await?);
+        }
+        Ok(all)
+    }
+
+    /// Takes the next step for each workload.
+    async fn upgrade(&self, mesh: &str, workloads: &BTreeMap<String, Workload>, rollout: u64) -> Result<BTreeMap<String, State>, String> {
+        let (mut states, mut controllers) = (BTreeMap::new(), Vec::new());
+        for (unit, workload) in workloads {
+            let state = match self.read(workload).await {
+                Ok(read) => {
+                    controllers.extend(read.into_iter().map(|controller| (unit, workload, controller)));
+                    workload.controllers().map_or_else(State::Blocked, |_| workload.progress())
+                }
+                Err(Error::Api(status)) if matches!(status.code, 403 | 404) => State::Blocked(explain(Error::Api(status))),
+                // The workload may be restarting, so no other one may begin in its place.
+                Err(error) => return Err(explain(error)),
+            };
+            states.insert(unit.clone(), state);
+        }
+        let mut running = Vec::from_iter(controllers.iter().map(|(.., controller)| controller));
+        running.retain(|controller| controller.is_restarted_for(rollout));
+        for (unit, workload, controller) in &controllers {
+            if states.values().any(|state| matches!(state, State::Failed(_))) {
+                break;
+            }
+            let budgets = Api::<PodDisruptionBudget>::namespaced(self.client.clone(), &controller.owner.namespace);
+            let budgets = budgets.list(&ListParams::default()).await.map_err(explain)?.items;
+            let state = match next_step(workload, controller, &budgets, &running) {
+                Ok(None) => continue,
+                Ok(Some(step)) => match self.trial(mesh, workload, controller, rollout) {
+                    State::Done => match self.take(&step, controller, rollout).boxed().await {
+                        Ok(()) => {
+                            running.extend(matches!(step, Step::Restart).then_some(controller));
+                            continue;
+                        }
+                        Err(why) => State::Blocked(why),
+                    },
+                    of_trial => of_trial,
+                },
+                Err(why) => State::Blocked(why),
+            };
+            states.insert((*unit).clone(), state);
+        }
+        Ok(states)
+    }
+
+    /// Returns the state of a controller's trial, or [`State::Done`] if it needs none.
+    fn trial(&self, mesh: &str, workload: &Workload, controller: &Controller, rollout: u64) -> State {
+        let pod = || trial::pod(&controller.owner, &controller.template, mesh, &self.image, workload.resources.clone());
+        let trials = self.trials.as_ref().filter(|_| !controller.is_restarted_for(rollout));
+        trials.map_or(State::Done, |trials| trials.state(&controller.owner, rollout, pod))
+    }
+
+    async fn take(&self, step: &Step<'_>, controller: &Controller, rollout: u64) -> Result<(), String> {
+        let (workload, pods) = (&controller.owner, Api::<Pod>::namespaced(self.client.clone(), &controller.owner.namespace));
+        // The new Pod of a StatefulSet has the same name.
+        let only = |pod: &OutdatedPod| DeleteParams {
+            preconditions: Some(Preconditions { uid: pod.uid.clone(), resource_version: None }),
+            ..DeleteParams::default()
+        };
+        let unless_gone = |result: Result<(), Error>| match result {
+            Err(Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+            other => other.map_err(explain),
+        };
+        match step {
+            Step::Restart => {
+                controller.restart(&self.client, rollout).await.map_err(explain)?;
+                info!(%workload, "restarted a workload, so that its Pods get the new sidecar");
+            }
+            Step::Repair(unready) => {
+                for pod in unready {
+                    unless_gone(pods.delete(&pod.name, &only(pod)).await.map(drop))?;
+                    info!(%workload, pod = pod.name, "deleted an unready Pod with an outdated sidecar");
+                }
+            }
+            Step::Evict(pod) => {
+                let parameters = EvictParams { delete_options: Some(only(pod)), ..EvictParams::default() };
+                let evicted = within(EVICTION_TIMEOUT, pods.evict(&pod.name, &parameters).boxed()).await;
+                unless_gone(evicted.map_err(|_| format!("Kubernetes delays the eviction of Pod {}", pod.name))?.map(drop))?;
+                info!(%workload, pod = pod.name, "evicted a Pod with an outdated sidecar");
+            }
+        }
         Ok(())
     }
 }

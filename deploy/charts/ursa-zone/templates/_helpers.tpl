@@ -58,6 +58,9 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- with .Values.dataPlane.initResources -}}
 {{- $_ := set $settings.kubernetes "init_resources" . -}}
 {{- end -}}
+{{- if eq (toString (.Values.restartWorkloads).trialPods) "false" -}}
+{{- $_ := set $settings.kubernetes "trial_pods" false -}}
+{{- end -}}
 {{- if (.Values.spire).enabled -}}
 {{- $_ := set $settings.kubernetes "spire" true -}}
 {{- end -}}

@@ -24,10 +24,13 @@ pub(super) struct Machines {
     upgraded: BTreeSet<String>,
     /// The answer to an order to upgrade, if the machines do not follow it.
     refusal: Option<State>,
+    /// The units that have got an order.
+    asked: BTreeSet<String>,
 }
 
 impl Machines {
     pub(super) fn answer(&mut self, zone: &str, order: Order, units: Option<&Vec<String>>) -> ZoneUpgrade {
+        self.asked.extend(units.into_iter().flatten().cloned());
         let mut state = || match (order, &self.refusal) {
             (Order::Upgrade(_), Some(refusal)) => refusal.clone(),
             (Order::Upgrade(_), None) if self.upgraded.insert(zone.to_owned()) => State::Busy("switching".to_owned()),
@@ -165,5 +168,22 @@ fn a_machine_that_fails_stops_the_rollout_and_one_that_cannot_switch_pauses_it()
         let status = mesh.finish();
         assert_eq!((status.phase, status.wave), (phase, 1));
         assert!(status.message.ends_with("192.0.2.1 in east: no"), "{}", status.message);
+    }
+}
+
+#[test]
+fn only_a_blocked_workload_gives_its_place_to_another() {
+    let (blocked, busy) = (State::Blocked("no".to_owned()), State::Busy("soon".to_owned()));
+    for (prefix, state, expected) in [("shop/web-", &blocked, 25), ("shop/web-", &busy, 10), ("192.0.2.", &blocked, 10)] {
+        let (mut mesh, mut survey) = (Mesh::new(1, USUAL), all_outdated());
+        survey.zones[0] = outdated("east", (0..25).map(|n| format!("{prefix}{n}")));
+        let (_, ops, _) = upgrade::start(&request("east; west"), &survey, &mesh.catalog(), mesh.now()).unwrap();
+        assert!(mesh.apply(ops));
+        let asked = |mesh: &mut Mesh, state: &State| {
+            *mesh.machines.lock().unwrap() = Machines { refusal: Some(state.clone()), ..Machines::default() };
+            mesh.pass(20);
+            mesh.machines.lock().unwrap().asked.len()
+        };
+        assert_eq!([asked(&mut mesh, state), asked(&mut mesh, &busy)], [expected, 10], "{prefix} {state:?}");
     }
 }

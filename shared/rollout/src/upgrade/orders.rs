@@ -38,6 +38,9 @@ type Unit = (String, String);
 pub(crate) struct Orders {
     /// The last state of each unit that has an order and is not settled.
     open: BTreeMap<Unit, State>,
+    /// The workloads that their zone cannot upgrade now, each with the time of that answer. They take turns after all others. A machine
+    /// keeps its place, because the new version may be what blocks it.
+    deferred: BTreeMap<Unit, Timestamp>,
     /// The units that are done, or have failed.
     settled: BTreeSet<Unit>,
     /// A sentence about each unit that has failed.
@@ -58,10 +61,10 @@ impl Orders {
     ) -> bool {
         let most = if matches!(order, Order::GoBack(_)) { BACK_AT_ONCE } else { AT_ONCE };
         let mut asked: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (zone, unit) in units
-            .map(|(zone, unit)| (zone.to_owned(), unit.to_owned()))
-            .filter(|unit| !self.settled.contains(unit))
-        {
+        let mut units = Vec::from_iter(units.map(|(zone, unit)| (zone.to_owned(), unit.to_owned())));
+        units.retain(|unit| !self.settled.contains(unit));
+        units.sort_by_cached_key(|unit| (self.deferred.get(unit).copied(), !self.open.contains_key(unit)));
+        for (zone, unit) in units {
             let own = asked.entry(zone).or_default();
             own.extend((own.len() < most).then_some(unit));
         }
@@ -81,8 +84,12 @@ impl Orders {
             let silence =
                 || State::Blocked(missing.map_or_else(|| "its zone does not answer".to_owned(), |missing| missing.reason.clone()));
             for unit in units {
-                let state = answer.and_then(|answer| answer.units.get(&unit)).cloned().unwrap_or_else(silence);
-                self.note((zone.clone(), unit), state, now);
+                let (state, unit) = (answer.and_then(|answer| answer.units.get(&unit)), (zone.clone(), unit));
+                match state {
+                    Some(State::Blocked(_)) if !is_machine(&unit.1) => self.deferred.insert(unit.clone(), now),
+                    _ => self.deferred.remove(&unit),
+                };
+                self.note(unit, state.cloned().unwrap_or_else(silence), now);
             }
         }
         false

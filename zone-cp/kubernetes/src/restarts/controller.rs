@@ -1,6 +1,6 @@
 //! A Deployment, StatefulSet or DaemonSet, and how many of its Pods a restart may make unavailable. Source: the API reference of `apps/v1`.
 
-use std::{collections::BTreeMap, fmt};
+use std::fmt;
 
 use k8s_openapi::{
     api::{
@@ -16,11 +16,13 @@ use kube::{
     core::{Selector, SelectorExt},
 };
 use serde_json::json;
+use ursa_model::Timestamp;
 
-use crate::MANAGER;
+use crate::{MANAGER, inject::PROXY_ALONE};
 
-/// The annotation of a Pod template that names the rollout for which it was last restarted.
-const RESTARTED_FOR: &str = "ursa.io/restarted-for";
+/// The annotation of a Pod template that `kubectl rollout restart` sets. Operators keep it, and may remove any other. Its value here is
+/// the time at which the rollout was created.
+const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 /// The value of a strategy with which a controller replaces no Pod by itself.
 const ON_DELETE: &str = "OnDelete";
 
@@ -73,10 +75,18 @@ impl Owner {
 #[derive(Clone, Debug)]
 pub(super) struct Controller {
     pub(super) owner: Owner,
-    labels: BTreeMap<String, String>,
-    restarted_for: Option<String>,
+    pub(super) template: Box<PodTemplateSpec>,
     /// How many Pods a restart may make unavailable at once, or why it would not replace them all.
-    unavailable: Result<i32, &'static str>,
+    pub(super) unavailable: Result<i32, &'static str>,
+}
+
+/// How a controller's ready Pods are replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Method {
+    /// The controller replaces them by its own strategy.
+    Restart,
+    /// They are evicted one by one, because the strategy would exceed the budget.
+    Evict,
 }
 
 /// Resolves a number or a percentage of `replicas`.
@@ -92,11 +102,9 @@ fn count(given: &IntOrString, replicas: i32, rounds_up: bool) -> i32 {
 
 impl Controller {
     fn new(owner: &Owner, template: PodTemplateSpec, unavailable: Result<i32, &'static str>) -> Self {
-        let metadata = template.metadata.unwrap_or_default();
         Self {
             owner: owner.clone(),
-            labels: metadata.labels.unwrap_or_default(),
-            restarted_for: metadata.annotations.and_then(|mut all| all.remove(RESTARTED_FOR)),
+            template: Box::new(template),
             unavailable,
         }
     }
@@ -156,47 +164,70 @@ impl Controller {
         })
     }
 
-    pub(super) fn is_restarted_for(&self, rollout: &str) -> bool {
-        self.restarted_for.as_deref() == Some(rollout)
+    fn annotation(&self, key: &str) -> Option<&String> {
+        self.template.metadata.as_ref()?.annotations.as_ref()?.get(key)
+    }
+
+    /// Whether the controller already replaces its Pods. A Gateway's always does, because its template has the zone's image.
+    pub(super) fn is_restarted_for(&self, rollout: u64) -> bool {
+        self.annotation(RESTARTED_AT) == Some(&Timestamp(rollout).rfc3339()) || self.annotation(PROXY_ALONE).is_some()
     }
 
     /// Whether a budget covers this controller's Pods. A budget without a selector covers none.
     fn is_under(&self, budget: &PodDisruptionBudget) -> bool {
+        if budget.metadata.namespace.as_ref() != Some(&self.owner.namespace) {
+            return false;
+        }
         let selector = budget
             .spec
             .as_ref()
             .and_then(|spec| Selector::try_from(spec.selector.clone()?).ok());
-        budget.metadata.namespace.as_ref() == Some(&self.owner.namespace) && selector.is_some_and(|selector| selector.matches(&self.labels))
+        let labels = self.template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref());
+        selector.zip(labels).is_some_and(|(selector, labels)| selector.matches(labels))
     }
 
-    /// Checks that a restart replaces all Pods, and keeps the budgets. `running` are the controllers that are replacing their Pods now.
-    pub(super) fn may_restart(&self, budgets: &[PodDisruptionBudget], running: &[Self]) -> Result<(), String> {
-        let unavailable = self.unavailable?;
-        for budget in budgets.iter().filter(|budget| self.is_under(budget)) {
+    /// Returns how the Pods can be replaced now, within their budgets. `running` are the controllers that are replacing their Pods.
+    pub(super) fn method(&self, budgets: &[PodDisruptionBudget], running: &[&Self]) -> Result<Method, String> {
+        self.choose(budgets, |budget| {
             let name = budget.name_any();
             if let Some(other) = running.iter().find(|other| other.is_under(budget)) {
                 return Err(format!("{} is restarting under the same PodDisruptionBudget {name}", other.owner));
             }
-            let Some(status) = budget
-                .status
-                .as_ref()
-                .filter(|status| status.observed_generation == budget.metadata.generation)
-            else {
-                return Err(format!("Kubernetes has not computed the PodDisruptionBudget {name} yet"));
-            };
-            if status.disruptions_allowed < unavailable {
-                return Err(format!(
-                    "its update strategy may make {unavailable} of its Pods unavailable, but the PodDisruptionBudget {name} allows {}",
-                    status.disruptions_allowed
-                ));
-            }
-        }
-        Ok(())
+            let status = budget.status.as_ref().filter(|status| status.observed_generation == budget.metadata.generation);
+            let allowed = status.map(|status| status.disruptions_allowed);
+            allowed.ok_or_else(|| format!("Kubernetes has not computed the PodDisruptionBudget {name} yet"))
+        })
     }
 
-    pub(super) async fn restart(&self, client: &Client, rollout: &str) -> Result<(), Error> {
+    /// Checks that the Pods can be replaced once all Pods under their budgets are healthy.
+    pub(super) fn can_ever_restart(&self, budgets: &[PodDisruptionBudget]) -> Result<(), String> {
+        let most = |budget: &PodDisruptionBudget| {
+            let status = budget.status.as_ref();
+            Ok(status.map_or(i32::MAX, |status| status.expected_pods.saturating_sub(status.desired_healthy).max(0)))
+        };
+        self.choose(budgets, most).map(drop)
+    }
+
+    /// Chooses the method. `allowed` returns how many unavailable Pods a budget allows.
+    fn choose(&self, budgets: &[PodDisruptionBudget], allowed: impl Fn(&PodDisruptionBudget) -> Result<i32, String>) -> Result<Method, String> {
+        let unavailable = self.unavailable?;
+        let own = Vec::from_iter(budgets.iter().filter(|budget| self.is_under(budget)));
+        for budget in &own {
+            let (name, allowed) = (budget.name_any(), allowed(budget)?);
+            let way_out = match allowed {
+                _ if allowed >= unavailable => continue,
+                1.. if own.len() == 1 => return Ok(Method::Evict),
+                1.. => "and Kubernetes evicts no Pod that has several budgets: remove one",
+                _ => "so add a healthy replica, or relax the budget",
+            };
+            return Err(format!("the PodDisruptionBudget {name} allows {allowed} unavailable Pods, {way_out}"));
+        }
+        Ok(Method::Restart)
+    }
+
+    pub(super) async fn restart(&self, client: &Client, rollout: u64) -> Result<(), Error> {
         let (client, Owner { kind, namespace, name }) = (client.clone(), &self.owner);
-        let patch = Patch::Merge(json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED_FOR: rollout}}}}}));
+        let patch = Patch::Merge(json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: Timestamp(rollout).rfc3339()}}}}}));
         let parameters = PatchParams {
             field_manager: Some(MANAGER.to_owned()),
             ..PatchParams::default()
