@@ -2,15 +2,15 @@
 //! with a listener that never becomes active.
 use std::net::Ipv4Addr;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use ursa_test_kit::links::Host;
 use http::Method;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use ursa_harness::clouds::Clouds;
 use ursa_harness::clouds::proxies::{Destination, resource};
 use ursa_harness::mesh::topology::port;
+use ursa_test_kit::links::Host;
 use ursa_test_kit::wait;
 use ursa_test_kit::workloads::{Call, Caller, Protocol};
 
@@ -127,7 +127,9 @@ async fn an_ingress_that_refuses_its_configuration_gets_calls_only_if_none_is_be
     assert_eq!(ask_ingress(&host, 2, "/ready").await, Some(503));
     assert!(clouds.log("ingress-2").contains("gets no calls"), "{}", clouds.log("ingress-2"));
 
-    west.call(Method::DELETE, "/meshes/default/meshaccesslogs/ingress-2", None).await.unwrap();
+    west.call(Method::DELETE, "/meshes/default/meshaccesslogs/ingress-2", None)
+        .await
+        .unwrap();
     answers(2, "/ready", 200).await;
     answers(2, "/accepted", 200).await;
     assert_eq!(ask_ingress(&host, 3, "/ready").await, Some(503));

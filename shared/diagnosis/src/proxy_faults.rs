@@ -85,7 +85,13 @@ pub(crate) fn collectors(evidence: &Evidence) -> Vec<Finding> {
 pub(crate) fn hot_restarts(evidence: &Evidence) -> Vec<Finding> {
     let message = "Since a failed hot restart, these sidecars measure no latency, so their slow calls raise no alarm";
     let advice = "Upgrade the machine again, or run `systemctl restart ursa-sidecar@NAME` there";
-    labelled(evidence, LATENCY_UNMEASURED.0, |proxy| proxy.display_name().to_owned(), message, advice)
+    labelled(
+        evidence,
+        LATENCY_UNMEASURED.0,
+        |proxy| proxy.display_name().to_owned(),
+        message,
+        advice,
+    )
 }
 
 /// Returns a warning that lists the proxies with this label, if there are any.

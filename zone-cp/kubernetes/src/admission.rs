@@ -248,11 +248,15 @@ fn examine(kind: Kind, object: &DynamicObject, place: &Installation) -> (Vec<Str
         findings.name = Violations::default();
     }
     let mut warnings = written.warnings;
-    if let Some(namespace) = object.namespace().filter(|namespace| kind == Kind::MeshAccessLog && *namespace != place.namespace)
+    if let Some(namespace) = object
+        .namespace()
+        .filter(|namespace| kind == Kind::MeshAccessLog && *namespace != place.namespace)
         && role::in_namespace(&written.spec, &namespace) == Ok(role::PRODUCER)
         && role::creates_files(&written.spec)
     {
-        warnings.push(format!("it writes a file, so it applies only to callers in namespace {namespace}: use `rules` to log all callers"));
+        warnings.push(format!(
+            "it writes a file, so it applies only to callers in namespace {namespace}: use `rules` to log all callers"
+        ));
     }
     let of_labels = table::mistakes(kind, Form::Label, object.labels());
     warnings.extend(of_labels.iter().filter(|one| one.is_warning()).map(|one| format!("metadata.{one}")));

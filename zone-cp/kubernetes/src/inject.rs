@@ -230,7 +230,9 @@ fn inject(
     warnings.extend(resources::lost_class(spec, &readable));
     resources::add_to_pod(spec, &readable, &mut changes);
     if !sidecar.cni && sidecar.user != platform::DEFAULT_USER {
-        warnings.push(format!("container {INIT} runs as root, outside of the namespace's user IDs: set cni.enabled=true in the zone's chart"));
+        warnings.push(format!(
+            "container {INIT} runs as root, outside of the namespace's user IDs: set cni.enabled=true in the zone's chart"
+        ));
     }
     platform::add_access(spec, sidecar, &mut changes);
     if spec.init_containers.is_none() {
@@ -375,11 +377,21 @@ pub(super) fn control_plane(pod: &Pod) -> Option<&str> {
 /// Returns the container of a Pod's sidecar, or of a Gateway's proxy.
 pub(super) fn sidecar_of(pod: &Pod) -> Option<&Container> {
     let spec = pod.spec.as_ref()?;
-    spec.init_containers.iter().flatten().chain(&spec.containers).find(|container| container.name == SIDECAR)
+    spec.init_containers
+        .iter()
+        .flatten()
+        .chain(&spec.containers)
+        .find(|container| container.name == SIDECAR)
 }
 
 fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
-    container.env.iter().flatten().find(|variable| variable.name == name)?.value.as_deref()
+    container
+        .env
+        .iter()
+        .flatten()
+        .find(|variable| variable.name == name)?
+        .value
+        .as_deref()
 }
 
 /// Returns the CA with which a Pod's sidecar verifies the control plane.

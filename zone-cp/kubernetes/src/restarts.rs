@@ -159,14 +159,19 @@ impl Restarts {
             return Ok(self.look(&workloads, wanted.is_none()).boxed().await);
         };
         let wanted = wanted.iter().filter(|unit| !is_machine(unit));
-        let wanted = wanted.map(|unit| (unit.clone(), workloads.remove(unit).unwrap_or_default())).collect();
+        let wanted = wanted
+            .map(|unit| (unit.clone(), workloads.remove(unit).unwrap_or_default()))
+            .collect();
         self.upgrade(mesh, &wanted, rollout).boxed().await
     }
 
     /// Says which workloads can be upgraded. Only a `thorough` answer considers their strategies and budgets.
     async fn look(&self, outdated: &BTreeMap<String, Workload>, thorough: bool) -> BTreeMap<String, State> {
         // The chart grants the right to list budgets together with the right to restart.
-        let budgets = Api::<PodDisruptionBudget>::all(self.client.clone()).list(&ListParams::default()).await.map_err(explain);
+        let budgets = Api::<PodDisruptionBudget>::all(self.client.clone())
+            .list(&ListParams::default())
+            .await
+            .map_err(explain);
         let (mut states, mut reads) = (BTreeMap::new(), Vec::new());
         for (unit, workload) in outdated {
             let state = match workload.controllers().and(budgets.as_ref().map_err(String::clone)) {
@@ -250,16 +255,30 @@ impl Restarts {
 
     /// Returns the state of a controller's trial, or [`State::Done`] if it needs none.
     fn trial(&self, mesh: &str, workload: &Workload, controller: &Controller, rollout: u64) -> State {
-        let pod = || trial::pod(&controller.owner, &controller.template, mesh, &self.image, workload.resources.clone());
+        let pod = || {
+            trial::pod(
+                &controller.owner,
+                &controller.template,
+                mesh,
+                &self.image,
+                workload.resources.clone(),
+            )
+        };
         let trials = self.trials.as_ref().filter(|_| !controller.is_restarted_for(rollout));
         trials.map_or(State::Done, |trials| trials.state(&controller.owner, rollout, pod))
     }
 
     async fn take(&self, step: &Step<'_>, controller: &Controller, rollout: u64) -> Result<(), String> {
-        let (workload, pods) = (&controller.owner, Api::<Pod>::namespaced(self.client.clone(), &controller.owner.namespace));
+        let (workload, pods) = (
+            &controller.owner,
+            Api::<Pod>::namespaced(self.client.clone(), &controller.owner.namespace),
+        );
         // The new Pod of a StatefulSet has the same name.
         let only = |pod: &OutdatedPod| DeleteParams {
-            preconditions: Some(Preconditions { uid: pod.uid.clone(), resource_version: None }),
+            preconditions: Some(Preconditions {
+                uid: pod.uid.clone(),
+                resource_version: None,
+            }),
             ..DeleteParams::default()
         };
         let unless_gone = |result: Result<(), Error>| match result {
@@ -278,9 +297,16 @@ impl Restarts {
                 }
             }
             Step::Evict(pod) => {
-                let parameters = EvictParams { delete_options: Some(only(pod)), ..EvictParams::default() };
+                let parameters = EvictParams {
+                    delete_options: Some(only(pod)),
+                    ..EvictParams::default()
+                };
                 let evicted = within(EVICTION_TIMEOUT, pods.evict(&pod.name, &parameters).boxed()).await;
-                unless_gone(evicted.map_err(|_| format!("Kubernetes delays the eviction of Pod {}", pod.name))?.map(drop))?;
+                unless_gone(
+                    evicted
+                        .map_err(|_| format!("Kubernetes delays the eviction of Pod {}", pod.name))?
+                        .map(drop),
+                )?;
                 info!(%workload, pod = pod.name, "evicted a Pod with an outdated sidecar");
             }
         }

@@ -61,9 +61,14 @@ mod nightly {
         let cluster = Cluster::shared().await;
         let shop = secure_mesh(&cluster, "fit").await.namespace("fit").await;
         let namespace = |verb: &str| Command::new(&format!("kubectl {verb} namespace {} --overwrite", shop.name));
-        namespace("annotate").arg("openshift.io/sa.scc.uid-range=1000650000/10000").run().await;
+        namespace("annotate")
+            .arg("openshift.io/sa.scc.uid-range=1000650000/10000")
+            .run()
+            .await;
         let resolver = "\nspec:\n  dnsPolicy: None\n  dnsConfig: { nameservers: [127.0.0.1] }";
-        shop.apply(&format!("{}---{}", shop::web(1), CLIENT.replace("\nspec:", resolver))).run().await;
+        shop.apply(&format!("{}---{}", shop::web(1), CLIENT.replace("\nspec:", resolver)))
+            .run()
+            .await;
         shop.ready("client").await;
         let address = shop.kubectl("get service web -o jsonpath={.spec.clusterIP}").run().await;
         let address = std::net::SocketAddr::new(address.parse().unwrap(), 80);
@@ -71,7 +76,8 @@ mod nightly {
         let user = shop.kubectl("get pod client -o jsonpath={.spec.initContainers[*].securityContext.runAsUser}");
         user.prints("1000659999").await;
 
-        let whole = "---\n{ apiVersion: v1, kind: Pod, metadata: { name: whole }, spec: { resources: { requests: { cpu: 100m, memory: 1Gi } },
+        let whole =
+            "---\n{ apiVersion: v1, kind: Pod, metadata: { name: whole }, spec: { resources: { requests: { cpu: 100m, memory: 1Gi } },
   containers: [{ name: app, image: $SHELL_IMAGE, resources: { requests: { cpu: 100m, memory: 1Gi } } }] } }";
         let whole = shop.apply(whole).args("--dry-run=server -o jsonpath={.spec.resources.requests}");
         assert_eq!(whole.run().await, r#"{"cpu":"150m","memory":"1088Mi"}"#);
@@ -98,15 +104,21 @@ mod nightly {
         let warnings = shop.apply(&policy).output().await.unwrap().stderr;
         assert!(warnings.contains("applies only to callers in namespace"), "{warnings}");
         shop::start(&shop, 1).await;
-        let calls = format!("for i in $(busybox seq 120); do wget -q -O- http://web/{}; done; true", "a".repeat(30_000));
+        let calls = format!(
+            "for i in $(busybox seq 120); do wget -q -O- http://web/{}; done; true",
+            "a".repeat(30_000)
+        );
         shop.exec("client", &calls).run().await;
         // The sidecar's image has no shell, so another container reads the volume.
         let reader = r#"{"spec": {"ephemeralContainers": [{"name": "reader", "image": "$SHELL_IMAGE", "command": ["sleep", "600"],
             "volumeMounts": [{"name": "ursa-sidecar", "mountPath": "/volume"}]}]}}"#;
         let patch = kube::api::Patch::Strategic(serde_json::from_str::<serde_json::Value>(&shop.expand(reader)).unwrap());
         let pods = shop.api::<k8s_openapi::api::core::v1::Pod>();
-        pods.patch_ephemeral_containers("client", &Default::default(), &patch).await.unwrap();
-        let is_small = "cd /volume; busybox ls -l access.log.1 ursa/envoy.log.1 && set -- $(busybox du -sm .) && [ $1 -le 34 ] && echo small";
+        pods.patch_ephemeral_containers("client", &Default::default(), &patch)
+            .await
+            .unwrap();
+        let is_small =
+            "cd /volume; busybox ls -l access.log.1 ursa/envoy.log.1 && set -- $(busybox du -sm .) && [ $1 -le 34 ] && echo small";
         shop.kubectl("exec client -c reader -- sh -c").arg(is_small).prints("small").await;
     }
 

@@ -130,8 +130,12 @@ async fn check_names_a_sidecar_that_measures_no_latency_after_a_failed_hot_resta
         Vec::from_iter(text.split_whitespace()).join(" ")
     };
     let slowly = |what| wait::Wait::new(what).max_pause(Duration::from_secs(2));
-    slowly("check warns").for_state(&check, |text| text.contains("raise no alarm: frontend")).await;
+    slowly("check warns")
+        .for_state(&check, |text| text.contains("raise no alarm: frontend"))
+        .await;
     install(&installed, &real, "");
     assert!(matches!(restart(&bed, "frontend").await, Outcome::Done(_)));
-    slowly("the warning ends").for_state(&check, |text| !text.contains("measure no latency")).await;
+    slowly("the warning ends")
+        .for_state(&check, |text| !text.contains("measure no latency"))
+        .await;
 }

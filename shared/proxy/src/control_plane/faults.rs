@@ -188,7 +188,9 @@ impl Faults {
         }
         if is_due && admin.is_pinned() {
             let mut uptime = None;
-            admin.lines(UPTIME, |line| uptime = counter(line).map(|(_, seconds)| seconds)).await?;
+            admin
+                .lines(UPTIME, |line| uptime = counter(line).map(|(_, seconds)| seconds))
+                .await?;
             self.uptimes = [uptime, self.uptimes[0]];
         }
         if is_due {

@@ -197,7 +197,10 @@ impl NamesFeed {
     }
 
     /// Watches whether the zone gives this proxy calls. Ends only if the control plane does not tell, as Kuma and releases before 0.6 do.
-    pub(crate) fn follow_acceptance<'a, T: DeserializeOwned + Send + 'a>(&'a self, changed: impl FnMut(T) + Send + 'a) -> BoxFuture<'a, ()> {
+    pub(crate) fn follow_acceptance<'a, T: DeserializeOwned + Send + 'a>(
+        &'a self,
+        changed: impl FnMut(T) + Send + 'a,
+    ) -> BoxFuture<'a, ()> {
         self.follow_topic(&ACCEPTANCE, changed, &self.lacks_acceptance)
     }
 

@@ -45,7 +45,9 @@ impl LogLimits {
     pub(crate) async fn run(self, cancel: CancellationToken) {
         let (mut ticker, warnings) = (heartbeat::every(PERIOD, &cancel), Throttle::default());
         while ticker.tick().await {
-            let Some(limits) = self.next_cut().map(|_| self.clone()) else { continue };
+            let Some(limits) = self.next_cut().map(|_| self.clone()) else {
+                continue;
+            };
             if let Ok(Err(error)) = tokio::task::spawn_blocking(move || limits.enforce()).await
                 && warnings.pass("rotation").is_some()
             {
@@ -65,7 +67,12 @@ impl LogLimits {
     /// Returns the file to rotate next, and how many of its bytes to keep.
     fn next_cut(&self) -> Option<(PathBuf, u64)> {
         let user = rustix::process::geteuid().as_raw();
-        let entries = self.volume.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
+        let entries = self
+            .volume
+            .iter()
+            .filter_map(|folder| fs::read_dir(folder).ok())
+            .flatten()
+            .flatten();
         let files = Vec::from_iter(entries.filter_map(|entry| {
             let own = entry.metadata().ok().filter(|file| file.is_file() && file.uid() == user)?;
             Some((own.len(), entry.path()))
@@ -90,7 +97,12 @@ fn rotate(path: &Path, kept: u64) -> io::Result<()> {
 fn copy_end(file: &mut File, path: &Path, kept: u64) -> io::Result<()> {
     let (metadata, mut older) = (file.metadata()?, path.as_os_str().to_owned());
     older.push(".1");
-    let mut copy = OpenOptions::new().create(true).write(true).truncate(true).mode(metadata.mode()).open(older)?;
+    let mut copy = OpenOptions::new()
+        .create(true)
+        .write(true)
+        .truncate(true)
+        .mode(metadata.mode())
+        .open(older)?;
     file.seek(SeekFrom::Start(metadata.len().saturating_sub(kept)))?;
     // The copy includes what Envoy appends meanwhile.
     io::copy(&mut file.take(kept.saturating_mul(2)), &mut copy).map(drop)
@@ -126,7 +138,9 @@ mod tests {
 
         let _many = ["a", "b", "c", "d", "e.1"].map(|name| log(&at(name), KEPT_BYTES));
         limits.enforce().unwrap();
-        let sizes = fs::read_dir(volume.path()).unwrap().map(|file| file.unwrap().metadata().unwrap().len());
+        let sizes = fs::read_dir(volume.path())
+            .unwrap()
+            .map(|file| file.unwrap().metadata().unwrap().len());
         assert!(sizes.sum::<u64>() <= VOLUME_BYTES);
         assert_eq!(fs::read(at("token")).unwrap(), b"end");
     }

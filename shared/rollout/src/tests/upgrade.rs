@@ -180,10 +180,17 @@ fn only_a_blocked_workload_gives_its_place_to_another() {
         let (_, ops, _) = upgrade::start(&request("east; west"), &survey, &mesh.catalog(), mesh.now()).unwrap();
         assert!(mesh.apply(ops));
         let asked = |mesh: &mut Mesh, state: &State| {
-            *mesh.machines.lock().unwrap() = Machines { refusal: Some(state.clone()), ..Machines::default() };
+            *mesh.machines.lock().unwrap() = Machines {
+                refusal: Some(state.clone()),
+                ..Machines::default()
+            };
             mesh.pass(20);
             mesh.machines.lock().unwrap().asked.len()
         };
-        assert_eq!([asked(&mut mesh, state), asked(&mut mesh, &busy)], [expected, 10], "{prefix} {state:?}");
+        assert_eq!(
+            [asked(&mut mesh, state), asked(&mut mesh, &busy)],
+            [expected, 10],
+            "{prefix} {state:?}"
+        );
     }
 }

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, Pod, ResourceQuota, Service};
-use kube::{Api, Client, api::{ListParams, ObjectMeta}};
+use kube::{
+    Api, Client,
+    api::{ListParams, ObjectMeta},
+};
 use tracing::warn;
 use ursa_runtime::{error::Chain, lease::within};
 

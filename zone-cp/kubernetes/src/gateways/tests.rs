@@ -37,9 +37,9 @@ impl Cluster {
                 sidecar: Sidecar {
                     zone: "east".into(),
                     image: "proxy".into(),
-pull_secrets: Vec::new(),
-user: 5678,
-control_plane_ip: None,
+                    pull_secrets: Vec::new(),
+                    user: 5678,
+                    control_plane_ip: None,
                     control_plane: "https://zone".into(),
                     ca_pem: String::new(),
                     spire: false,

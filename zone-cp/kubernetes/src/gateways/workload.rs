@@ -170,7 +170,10 @@ pub(super) fn budget(objects: &[(Type, Value)], inventory: &Inventory) -> Option
 
 /// Builds the Pod template. It names no ports, so a new listener restarts no Pod. It meets the Pod security level `restricted`.
 fn pod(account: &str, selector: &LabelSelector, settings: &Settings, sidecar: &Sidecar) -> PodSpec {
-    let sidecar = Sidecar { user: settings.user, ..sidecar.clone() };
+    let sidecar = Sidecar {
+        user: settings.user,
+        ..sidecar.clone()
+    };
     let (container, volumes) = inject::proxy_alone(&settings.mesh, &sidecar, STOP_DELAY);
     let low_ports = Sysctl {
         name: "net.ipv4.ip_unprivileged_port_start".into(),

@@ -25,7 +25,11 @@ pub(crate) fn user_in(namespace: &ObjectMeta) -> Result<i64, Error> {
     let last = || {
         let (first, second) = range.split_once(['/', '-'])?;
         let (first, second) = (first.parse::<i32>().ok()?, second.parse::<i32>().ok()?);
-        let last = if range.contains('/') { first.checked_add(second.checked_sub(1)?)? } else { second };
+        let last = if range.contains('/') {
+            first.checked_add(second.checked_sub(1)?)?
+        } else {
+            second
+        };
         (last >= first.max(1)).then_some(i64::from(last))
     };
     last().ok_or_else(|| must_be(USER_RANGE, "a range such as 1000650000/10000, in the namespace"))
@@ -74,7 +78,11 @@ impl Sidecar {
 
 /// Lets the Pod pull the sidecar's image, and find the control plane.
 pub(super) fn add_access(spec: &PodSpec, sidecar: &Sidecar, changes: &mut Changes) {
-    changes.append("spec/imagePullSecrets", spec.image_pull_secrets.as_deref(), sidecar.image_pull_secrets());
+    changes.append(
+        "spec/imagePullSecrets",
+        spec.image_pull_secrets.as_deref(),
+        sidecar.image_pull_secrets(),
+    );
     let alias = sidecar.control_plane_ip.clone().map(|ip| HostAlias {
         ip,
         hostnames: Some(vec![sidecar.control_plane_host().to_owned()]),

@@ -8,7 +8,10 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 
-use super::{SIDECAR, Sidecar, changes::{Changes, all_containers}};
+use super::{
+    SIDECAR, Sidecar,
+    changes::{Changes, all_containers},
+};
 use crate::patches::Patches;
 
 const CPU: &str = "cpu";
@@ -106,8 +109,12 @@ pub(super) fn lost_class(spec: &PodSpec, injected: &[Container]) -> Option<Strin
 fn millis(quantity: &Quantity) -> Option<i128> {
     let number = quantity.0.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let suffix = quantity.0.get(number.len()..)?;
-    let decimal = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"].into_iter().zip((-2..).map(|power| 1000_f64.powi(power)));
-    let binary = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].into_iter().zip((1..).map(|power| 1000.0 * 1024_f64.powi(power)));
+    let decimal = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"]
+        .into_iter()
+        .zip((-2..).map(|power| 1000_f64.powi(power)));
+    let binary = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]
+        .into_iter()
+        .zip((1..).map(|power| 1000.0 * 1024_f64.powi(power)));
     let (_, factor) = decimal.chain(binary).find(|(known, _)| *known == suffix)?;
     format!("{:.0}", number.parse::<f64>().ok()? * factor).parse().ok()
 }
@@ -115,13 +122,21 @@ fn millis(quantity: &Quantity) -> Option<i128> {
 fn sum(one: &Quantity, other: &Quantity) -> Option<String> {
     const MEBI: i128 = 1024 * 1024 * 1000;
     let sum = millis(one)?.checked_add(millis(other)?)?;
-    Some(if sum % MEBI == 0 { format!("{}Mi", sum / MEBI) } else { format!("{sum}m") })
+    Some(if sum % MEBI == 0 {
+        format!("{}Mi", sum / MEBI)
+    } else {
+        format!("{sum}m")
+    })
 }
 
 /// Adds the sidecar's share to the requests and limits of the Pod as a whole. The API server refuses a Pod that requests less than its
 /// containers. Source: Kubernetes, `validatePodResourceConsistency`.
 pub(super) fn add_to_pod(spec: &PodSpec, injected: &[Container], changes: &mut Changes) {
-    let Some((pod, own)) = spec.resources.as_ref().zip(injected.last().and_then(|sidecar| sidecar.resources.as_ref())) else {
+    let Some((pod, own)) = spec
+        .resources
+        .as_ref()
+        .zip(injected.last().and_then(|sidecar| sidecar.resources.as_ref()))
+    else {
         return;
     };
     for name in [CPU, MEMORY] {

@@ -10,9 +10,9 @@ fn sidecar() -> Sidecar {
     Sidecar {
         zone: "east".into(),
         image: "localhost/ursa-proxy:1".into(),
-pull_secrets: Vec::new(),
-user: 5678,
-control_plane_ip: None,
+        pull_secrets: Vec::new(),
+        user: 5678,
+        control_plane_ip: None,
         control_plane: "https://zone-cp.ursa-system.svc:5678".into(),
         ca_pem: "PEM".into(),
         spire: false,

@@ -73,7 +73,8 @@ pub(crate) fn start(
     host.tasks.spawn("kubernetes-slices", OnExit::Ignore, |cancel| {
         watch("EndpointSlice", Api::all(client.clone()), Some(NOT_OF_SELECTOR), access).run(to.clone(), WatchEvent::Slices, cancel)
     });
-    host.tasks.spawn("kubernetes-trials", OnExit::Ignore, |cancel| restarts.clone().run_trials(cancel));
+    host.tasks
+        .spawn("kubernetes-trials", OnExit::Ignore, |cancel| restarts.clone().run_trials(cancel));
     let task = Task {
         cluster: Cluster {
             addresses: addresses.to_vec(),

@@ -193,7 +193,10 @@ impl Controller {
             if let Some(other) = running.iter().find(|other| other.is_under(budget)) {
                 return Err(format!("{} is restarting under the same PodDisruptionBudget {name}", other.owner));
             }
-            let status = budget.status.as_ref().filter(|status| status.observed_generation == budget.metadata.generation);
+            let status = budget
+                .status
+                .as_ref()
+                .filter(|status| status.observed_generation == budget.metadata.generation);
             let allowed = status.map(|status| status.disruptions_allowed);
             allowed.ok_or_else(|| format!("Kubernetes has not computed the PodDisruptionBudget {name} yet"))
         })
@@ -203,13 +206,19 @@ impl Controller {
     pub(super) fn can_ever_restart(&self, budgets: &[PodDisruptionBudget]) -> Result<(), String> {
         let most = |budget: &PodDisruptionBudget| {
             let status = budget.status.as_ref();
-            Ok(status.map_or(i32::MAX, |status| status.expected_pods.saturating_sub(status.desired_healthy).max(0)))
+            Ok(status.map_or(i32::MAX, |status| {
+                status.expected_pods.saturating_sub(status.desired_healthy).max(0)
+            }))
         };
         self.choose(budgets, most).map(drop)
     }
 
     /// Chooses the method. `allowed` returns how many unavailable Pods a budget allows.
-    fn choose(&self, budgets: &[PodDisruptionBudget], allowed: impl Fn(&PodDisruptionBudget) -> Result<i32, String>) -> Result<Method, String> {
+    fn choose(
+        &self,
+        budgets: &[PodDisruptionBudget],
+        allowed: impl Fn(&PodDisruptionBudget) -> Result<i32, String>,
+    ) -> Result<Method, String> {
         let unavailable = self.unavailable?;
         let own = Vec::from_iter(budgets.iter().filter(|budget| self.is_under(budget)));
         for budget in &own {
@@ -220,14 +229,17 @@ impl Controller {
                 1.. => "and Kubernetes evicts no Pod that has several budgets: remove one",
                 _ => "so add a healthy replica, or relax the budget",
             };
-            return Err(format!("the PodDisruptionBudget {name} allows {allowed} unavailable Pods, {way_out}"));
+            return Err(format!(
+                "the PodDisruptionBudget {name} allows {allowed} unavailable Pods, {way_out}"
+            ));
         }
         Ok(Method::Restart)
     }
 
     pub(super) async fn restart(&self, client: &Client, rollout: u64) -> Result<(), Error> {
         let (client, Owner { kind, namespace, name }) = (client.clone(), &self.owner);
-        let patch = Patch::Merge(json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: Timestamp(rollout).rfc3339()}}}}}));
+        let patch =
+            Patch::Merge(json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: Timestamp(rollout).rfc3339()}}}}}));
         let parameters = PatchParams {
             field_manager: Some(MANAGER.to_owned()),
             ..PatchParams::default()

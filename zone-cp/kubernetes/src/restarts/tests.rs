@@ -1,7 +1,10 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{controller::{Kind, Owner}, *};
+use super::{
+    controller::{Kind, Owner},
+    *,
+};
 use crate::inject::{INIT, SIDECAR};
 
 fn read<T: DeserializeOwned>(json: Value) -> T {
@@ -43,7 +46,10 @@ fn a_workload_is_done_only_when_its_old_pods_are_gone_and_its_new_ones_are_ready
     assert_eq!(state(&[new("ready")]).progress(), State::Done, "another registry is the same image");
     let mut patched = json!(pod("2b", "own/build:7", "ready"));
     patched["spec"]["initContainers"][0]["env"] = json!([{"name": "INJECTED_IMAGE", "value": "example.com/ursa-proxy:2"}]);
-    assert_eq!(state(&[read(patched), pod("2b", "ursa-proxy:2@sha256:0a", "ready")]).progress(), State::Done);
+    assert_eq!(
+        state(&[read(patched), pod("2b", "ursa-proxy:2@sha256:0a", "ready")]).progress(),
+        State::Done
+    );
     let broken = "the container kuma-sidecar of Pod web-2b-abcde is in CrashLoopBackOff";
     assert_eq!(
         state(&[old.clone(), new("CrashLoopBackOff")]).progress(),
@@ -71,7 +77,10 @@ fn budget(app: &str, allowed: i32) -> [PodDisruptionBudget; 1] {
 fn unready_pods_are_repaired_first_and_evictions_wait_for_each_other() {
     let controller = deployment(8, json!({"rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}}));
     let step = |old: &[&str], new: &[&str], allowed: i32, running: &[&Controller]| {
-        let pods = old.iter().map(|state| pod("1a", "p:1", state)).chain(new.iter().map(|state| pod("2b", "p:2", state)));
+        let pods = old
+            .iter()
+            .map(|state| pod("1a", "p:1", state))
+            .chain(new.iter().map(|state| pod("2b", "p:2", state)));
         let (_, workload) = unsettled(Vec::from_iter(pods).iter(), "p:2").pop_first().unwrap();
         match next_step(&workload, &controller, &budget("web", allowed), running) {
             Ok(Some(Step::Repair(pods))) => format!("repair {}", pods.len()),
@@ -81,10 +90,16 @@ fn unready_pods_are_repaired_first_and_evictions_wait_for_each_other() {
             Err(_) => "blocked".to_owned(),
         }
     };
-    assert_eq!([0, 1, 2].map(|allowed| step(&["ready"], &[], allowed, &[])), ["blocked", "evict", "restart"]);
+    assert_eq!(
+        [0, 1, 2].map(|allowed| step(&["ready"], &[], allowed, &[])),
+        ["blocked", "evict", "restart"]
+    );
     assert_eq!([0, 1].map(|allowed| step(&["ready"], &["unready"], allowed, &[])), ["wait"; 2]);
     assert_eq!(step(&["ready"], &[], 2, &[&controller]), "wait");
-    assert_eq!(step(&["CrashLoopBackOff", "PodInitializing", "unready"], &["unready"], 0, &[&controller]), "repair 2");
+    assert_eq!(
+        step(&["CrashLoopBackOff", "PodInitializing", "unready"], &["unready"], 0, &[&controller]),
+        "repair 2"
+    );
     assert_eq!(step(&["unready", "unready", "ready"], &[], 0, &[]), "repair 1");
     assert_eq!(step(&["unready"], &["unready"], 0, &[]), "wait");
 
@@ -101,15 +116,29 @@ fn a_trial_pod_is_no_replica_and_passes_only_with_a_started_sidecar() {
             "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "rows"}}]},
     }));
     let text = json!(trial::pod(&owner("db"), &template, "default", "p:2", None)).to_string();
-    assert!(["large", "serviceAccountName", "emptyDir"].iter().all(|part| text.contains(part)), "{text}");
-    assert!(["\"app\"", "vault", "high", "postgres", "rows"].iter().all(|part| !text.contains(part)), "{text}");
+    assert!(
+        ["large", "serviceAccountName", "emptyDir"].iter().all(|part| text.contains(part)),
+        "{text}"
+    );
+    assert!(
+        ["\"app\"", "vault", "high", "postgres", "rows"]
+            .iter()
+            .all(|part| !text.contains(part)),
+        "{text}"
+    );
 
     let verdict = |state: &str| trial::verdict(Some(&pod("2b", "p:2", state)));
     assert_eq!([verdict("PodInitializing"), verdict("unready")], [None, Some(State::Done)]);
-    assert!(matches!([verdict("ImagePullBackOff"), trial::verdict(None)], [Some(State::Failed(_)), Some(State::Blocked(_))]));
+    assert!(matches!(
+        [verdict("ImagePullBackOff"), trial::verdict(None)],
+        [Some(State::Failed(_)), Some(State::Blocked(_))]
+    ));
     let mut failed = json!(pod("2b", "p:2", ""));
     let status = &mut failed["status"]["initContainerStatuses"][0];
-    (status["name"], status["state"]) = (json!(INIT), json!({"terminated": {"exitCode": 1, "reason": "Error", "message": "a\nno nft\n"}}));
+    (status["name"], status["state"]) = (
+        json!(INIT),
+        json!({"terminated": {"exitCode": 1, "reason": "Error", "message": "a\nno nft\n"}}),
+    );
     assert!(matches!(trial::verdict(Some(&read(failed))), Some(State::Failed(why)) if why.ends_with("(Error: no nft)")));
 }
 

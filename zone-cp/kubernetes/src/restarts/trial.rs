@@ -6,7 +6,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use k8s_openapi::api::core::v1::{Affinity, Container, ContainerStatus, Pod, PodReadinessGate, PodSpec, PodTemplateSpec, ResourceRequirements};
+use k8s_openapi::api::core::v1::{
+    Affinity, Container, ContainerStatus, Pod, PodReadinessGate, PodSpec, PodTemplateSpec, ResourceRequirements,
+};
 use kube::{
     Api, Client, ResourceExt,
     api::{DeleteParams, ListParams, ObjectMeta, PostParams},
@@ -39,7 +41,11 @@ const WAY_OUT: &str = "To upgrade without trials, set restartWorkloads.trialPods
 /// Builds the trial Pod for a workload with this template. Its only container ends at once.
 pub(super) fn pod(owner: &Owner, template: &PodTemplateSpec, mesh: &str, image: &str, resources: Option<ResourceRequirements>) -> Pod {
     let spec = template.spec.clone().unwrap_or_default();
-    let mut annotations = template.metadata.clone().and_then(|metadata| metadata.annotations).unwrap_or_default();
+    let mut annotations = template
+        .metadata
+        .clone()
+        .and_then(|metadata| metadata.annotations)
+        .unwrap_or_default();
     annotations.retain(|key, _| table::is_reserved(key));
     let labels = [(TRIAL, "true"), (INJECTION, "enabled"), (MESH, mesh)];
     let container = Container {
@@ -70,7 +76,9 @@ pub(super) fn pod(owner: &Owner, template: &PodTemplateSpec, mesh: &str, image: 
             volumes,
             restart_policy: Some("Never".into()),
             // Nobody sets this condition, so the Pod never counts as healthy in a budget for the whole namespace.
-            readiness_gates: Some(vec![PodReadinessGate { condition_type: TRIAL.into() }]),
+            readiness_gates: Some(vec![PodReadinessGate {
+                condition_type: TRIAL.into(),
+            }]),
             automount_service_account_token: Some(false),
             service_account_name: spec.service_account_name,
             image_pull_secrets: spec.image_pull_secrets,
@@ -79,7 +87,10 @@ pub(super) fn pod(owner: &Owner, template: &PodTemplateSpec, mesh: &str, image: 
             host_users: spec.host_users,
             node_selector: spec.node_selector,
             tolerations: spec.tolerations,
-            affinity: spec.affinity.map(|all| Affinity { node_affinity: all.node_affinity, ..Affinity::default() }),
+            affinity: spec.affinity.map(|all| Affinity {
+                node_affinity: all.node_affinity,
+                ..Affinity::default()
+            }),
             dns_policy: spec.dns_policy,
             dns_config: spec.dns_config,
             host_aliases: spec.host_aliases,
@@ -96,12 +107,18 @@ fn undecided(why: &str) -> State {
 /// Says why a container of a trial Pod does not work, if that is certain.
 fn failure(status: &ContainerStatus) -> Option<String> {
     let states = [&status.state, &status.last_state].into_iter().flatten();
-    let ended = states.filter_map(|state| state.terminated.as_ref()).find(|ended| ended.exit_code != 0);
+    let ended = states
+        .filter_map(|state| state.terminated.as_ref())
+        .find(|ended| ended.exit_code != 0);
     // The kubelet restarts the sidecar, but not the init container.
     let reason = breakage(status).or(ended.filter(|_| status.name == INIT).and_then(|ended| ended.reason.as_deref()))?;
     let line = ended.and_then(|ended| ended.message.as_deref()?.lines().next_back());
     let line = line.map(|line| format!(": {}", String::from_iter(line.chars().take(QUOTED))));
-    Some(format!("the container {} of its trial Pod does not start ({reason}{})", status.name, line.unwrap_or_default()))
+    Some(format!(
+        "the container {} of its trial Pod does not start ({reason}{})",
+        status.name,
+        line.unwrap_or_default()
+    ))
 }
 
 /// Returns the result of a trial, once its Pod shows one.
@@ -117,8 +134,16 @@ pub(super) fn verdict(pod: Option<&Pod>) -> Option<State> {
     if has_started(pod) || matches!(phase, Some("Running" | "Succeeded")) {
         return Some(State::Done);
     }
-    let ended = || undecided(&format!("has ended early ({})", status.reason.as_deref().unwrap_or("another container failed")));
-    own_statuses(pod).find_map(failure).map(State::Failed).or_else(|| (phase == Some("Failed")).then(ended))
+    let ended = || {
+        undecided(&format!(
+            "has ended early ({})",
+            status.reason.as_deref().unwrap_or("another container failed")
+        ))
+    };
+    own_statuses(pod)
+        .find_map(failure)
+        .map(State::Failed)
+        .or_else(|| (phase == Some("Failed")).then(ended))
 }
 
 /// The newest trial of one controller.
@@ -148,7 +173,15 @@ impl Trials {
             Some(trial) => return trial.state.clone(),
             None => State::Busy("a trial Pod starts the new sidecar".to_owned()),
         };
-        all.insert(owner.clone(), Trial { rollout, state: state.clone(), due: Some(Box::new(pod())), retry: None });
+        all.insert(
+            owner.clone(),
+            Trial {
+                rollout,
+                state: state.clone(),
+                due: Some(Box::new(pod())),
+                retry: None,
+            },
+        );
         self.wake.notify_one();
         state
     }
@@ -207,7 +240,10 @@ async fn follow(pods: Api<Pod>, name: &str) -> State {
 }
 
 async fn delete(client: &Client, pod: &Pod) {
-    let (pods, name) = (Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default()), pod.name_any());
+    let (pods, name) = (
+        Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default()),
+        pod.name_any(),
+    );
     match pods.delete(&name, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.code == 404 => {}
         Err(error) => warn!(pod = name, error = %Chain(&error), "cannot delete a trial Pod"),

@@ -55,8 +55,14 @@ fn short(image: &str) -> &str {
 
 /// Returns the statuses of the containers that Ursa has added to a Pod.
 pub(super) fn own_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    let lists = pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
-    lists.flatten().flatten().filter(|status| status.name == SIDECAR || status.name == INIT)
+    let lists = pod
+        .status
+        .iter()
+        .flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    lists
+        .flatten()
+        .flatten()
+        .filter(|status| status.name == SIDECAR || status.name == INIT)
 }
 
 /// Whether the sidecar has passed its startup probe, and still runs.
@@ -92,7 +98,12 @@ pub(super) fn unsettled<'a>(pods: impl Iterator<Item = &'a Pod>, image: &str) ->
         let workload = workloads.entry((inject::mesh_of(pod).to_owned(), unit)).or_default();
         if is_outdated {
             workload.resources = workload.resources.take().or_else(|| sidecar.resources.clone());
-            workload.outdated.push(OutdatedPod { name, uid: pod.uid(), owner: Owner::of(pod), health });
+            workload.outdated.push(OutdatedPod {
+                name,
+                uid: pod.uid(),
+                owner: Owner::of(pod),
+                health,
+            });
             continue;
         }
         workload.unready += 1;
@@ -109,7 +120,9 @@ impl Workload {
         match (&self.broken, self.outdated.len(), self.unready) {
             (Some(why), ..) => State::Failed(why.clone()),
             (_, 0, 0) => State::Done,
-            (_, outdated, unready) => State::Busy(format!("Pods with the old sidecar: {outdated}; new Pods that are not ready: {unready}")),
+            (_, outdated, unready) => State::Busy(format!(
+                "Pods with the old sidecar: {outdated}; new Pods that are not ready: {unready}"
+            )),
         }
     }
 
@@ -121,7 +134,11 @@ impl Workload {
 
     /// Returns a controller's outdated Pods in one state.
     pub(super) fn pods(&self, owner: &Owner, health: Health) -> Vec<&OutdatedPod> {
-        Vec::from_iter(self.outdated.iter().filter(|pod| pod.health == health && pod.owner.as_ref() == Some(owner)))
+        Vec::from_iter(
+            self.outdated
+                .iter()
+                .filter(|pod| pod.health == health && pod.owner.as_ref() == Some(owner)),
+        )
     }
 
     /// Whether a Pod is being replaced now.

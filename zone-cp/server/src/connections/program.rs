@@ -84,7 +84,10 @@ impl Registration {
 
     /// Records what Envoy refuses now, and publishes it together with [`Self::is_serving`].
     pub(crate) fn refuses(&self, refusal: Option<Arc<str>>) {
-        let next = Acceptance { serves: self.is_serving(), refusal };
+        let next = Acceptance {
+            serves: self.is_serving(),
+            refusal,
+        };
         self.state.acceptance.send_if_modified(|now| now.replace(next) != *now);
     }
 

@@ -97,7 +97,12 @@ async fn a_broken_sidecar_stops_a_budget_holds_and_no_call_fails() {
     shop.kubectl("rollout restart statefulset/db").run().await;
     let is_broken = |all: &[Pod]| all.iter().any(|pod| sidecar_image(pod) == shell);
     wait_for_list(&pods, "app=db", "a Pod has the broken sidecar", is_broken).await;
-    install_zone(&cluster, &release, "--set-string dataPlane.image.tag=next --set restartWorkloads.enabled=true").await;
+    install_zone(
+        &cluster,
+        &release,
+        "--set-string dataPlane.image.tag=next --set restartWorkloads.enabled=true",
+    )
+    .await;
     let all_at_once = r#"{"spec":{"strategy":{"rollingUpdate":{"maxUnavailable":2}}}}"#;
     shop.kubectl("patch deployment web -p").arg(all_at_once).run().await;
     is_listed("the PodDisruptionBudget web allows 0").await;

@@ -3,7 +3,9 @@
 use super::*;
 
 fn admit(pod: &Value, sidecar: &Sidecar) -> Value {
-    patch(pod, "default", sidecar, &Patches::default()).unwrap().unwrap_or_else(|| pod.clone())
+    patch(pod, "default", sidecar, &Patches::default())
+        .unwrap()
+        .unwrap_or_else(|| pod.clone())
 }
 
 fn pod(mut spec: Value) -> Value {
@@ -14,7 +16,10 @@ fn pod(mut spec: Value) -> Value {
 #[test]
 fn a_pod_keeps_its_pull_secrets_and_evictable_volumes_beside_those_of_the_sidecar() {
     let evictable = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
-    let private = Sidecar { pull_secrets: vec!["a".into(), "b".into()], ..sidecar() };
+    let private = Sidecar {
+        pull_secrets: vec!["a".into(), "b".into()],
+        ..sidecar()
+    };
     let lists = |pod: &Value, sidecar: &Sidecar| {
         let pod = admit(pod, sidecar);
         json!([pod["spec"]["imagePullSecrets"], pod["metadata"]["annotations"][evictable]])
@@ -23,7 +28,10 @@ fn a_pod_keeps_its_pull_secrets_and_evictable_volumes_beside_those_of_the_sideca
     assert_eq!(lists(&pod(json!({})), &private)[0], json!([{"name": "a"}, {"name": "b"}]));
     let mut own = pod(json!({"imagePullSecrets": [{"name": "own"}, {"name": "b"}]}));
     own["metadata"]["annotations"] = json!({evictable: "cache", "ursa.io/restarted-for": "7"});
-    assert_eq!(lists(&own, &private), json!([[{"name": "own"}, {"name": "b"}, {"name": "a"}], "cache,ursa-sidecar"]));
+    assert_eq!(
+        lists(&own, &private),
+        json!([[{"name": "own"}, {"name": "b"}, {"name": "a"}], "cache,ursa-sidecar"])
+    );
     assert_eq!(warnings(&own), [""; 0]);
 }
 
@@ -36,7 +44,10 @@ fn no_container_of_a_later_webhook_runs_between_the_redirection_and_the_sidecar(
     ] {
         let sidecar = Sidecar { cni, ..sidecar() };
         let mut pod = admit(&pod(json!({})), &sidecar);
-        pod["spec"]["initContainers"].as_array_mut().unwrap().insert(at, json!({"name": "agent"}));
+        pod["spec"]["initContainers"]
+            .as_array_mut()
+            .unwrap()
+            .insert(at, json!({"name": "agent"}));
         let init = typed(&admit(&pod, &sidecar)).spec.unwrap().init_containers.unwrap();
         assert_eq!(Value::from_iter(init.into_iter().map(|container| container.name)), expected);
     }
@@ -44,14 +55,20 @@ fn no_container_of_a_later_webhook_runs_between_the_redirection_and_the_sidecar(
 
 #[test]
 fn the_sidecar_runs_as_the_last_user_of_its_namespace() {
-    let user = |range: &str| platform::user_in(&typed(&json!({"metadata": {"annotations": {"openshift.io/sa.scc.uid-range": range}}})).metadata).ok();
+    let user = |range: &str| {
+        platform::user_in(&typed(&json!({"metadata": {"annotations": {"openshift.io/sa.scc.uid-range": range}}})).metadata).ok()
+    };
     assert_eq!(["1000/100", "1000-1099"].map(user), [Some(1099); 2]);
     assert_eq!(["", "1000", "1000/0", "0/1", "9-1", "2147483647/2"].map(user), [None; 6]);
     let sidecar = Sidecar { user: 1099, ..sidecar() };
     let as_user = |user: i64| pod(json!({"securityContext": {"runAsUser": user}}));
     let init = &admit(&as_user(5678), &sidecar)["spec"]["initContainers"];
     assert!(init[0]["args"].to_string().contains("--kuma-dp-user=1099") && init[1]["securityContext"]["runAsUser"] == 1099);
-    assert!(patch(&as_user(1099), "default", &sidecar, &Patches::default()).unwrap_err().contains("user 1099"));
+    assert!(
+        patch(&as_user(1099), "default", &sidecar, &Patches::default())
+            .unwrap_err()
+            .contains("user 1099")
+    );
 }
 
 #[test]
@@ -63,14 +80,19 @@ fn only_a_pod_without_the_clusters_domain_needs_the_address_of_its_control_plane
         ("None", json!(["cluster.local"]), false),
         ("None", json!(["svc.own.test", "own.test"]), false),
     ] {
-        let spec = typed(&pod(json!({"dnsPolicy": policy, "dnsConfig": {"searches": searches}}))).spec.unwrap();
+        let spec = typed(&pod(json!({"dnsPolicy": policy, "dnsConfig": {"searches": searches}})))
+            .spec
+            .unwrap();
         assert_eq!(platform::lacks_cluster_dns(&spec), lacks, "{policy} {searches}");
     }
 }
 
 #[test]
 fn the_resources_of_a_whole_pod_grow_by_those_of_the_sidecar() {
-    let sidecar = Sidecar { resources: resources::requirements("50m", "64Mi", "512Mi"), ..sidecar() };
+    let sidecar = Sidecar {
+        resources: resources::requirements("50m", "64Mi", "512Mi"),
+        ..sidecar()
+    };
     let grown = |resources: Value| admit(&pod(json!({"resources": resources})), &sidecar)["spec"]["resources"].clone();
     assert_eq!(
         grown(json!({"requests": {"cpu": "0.1", "memory": "1e6"}, "limits": {"memory": "1Gi"}})),
