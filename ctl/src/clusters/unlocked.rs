@@ -85,9 +85,14 @@ pub(crate) fn id_prefixes(trusts: &[Value], mesh: &str, zone: Option<&str>) -> B
         .collect()
 }
 
-/// Whether a user's own MeshTLS sets a mode.
+/// Whether `add` and `lock` leave a policy alone: it is the user's own, or of an interrupted `uninstall`.
+pub(crate) fn is_foreign(policy: &Value) -> bool {
+    ["", LEAVING].contains(&label(policy, UNLOCKED))
+}
+
+/// Whether a MeshTLS that is not of `add` or `lock` sets a mode.
 pub(crate) fn sets_mode(policy: &Value, mode: &str) -> bool {
-    label(policy, UNLOCKED).is_empty() && items(&policy["spec"]["rules"]).iter().any(|rule| rule["default"]["mode"] == mode)
+    is_foreign(policy) && items(&policy["spec"]["rules"]).iter().any(|rule| rule["default"]["mode"] == mode)
 }
 
 /// Lists all resources of a mesh in a collection, such as `meshtlses`.

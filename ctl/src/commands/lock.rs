@@ -151,13 +151,13 @@ impl Changes {
             .extend(ports.map(|one| format!("the other callers that {} lets in", display_name(one))));
         let is_about = |reason: &&String| reason.contains(&format!(".{}:", scope.namespace)) || reason.contains("too many edges");
         self.cut_off.extend(seen.skipped.iter().filter(is_about).cloned());
-        for policy in stored.iter().filter(|one| label(one, UNLOCKED).is_empty() && scope.may_get(one)) {
+        for policy in stored.iter().filter(|one| unlocked::is_foreign(one) && scope.may_get(one)) {
             let name = display_name(policy);
             let callers = allowed_by(policy).map(|entry| entry["spiffeID"]["value"].as_str().unwrap_or("every caller"));
             self.allowed
                 .extend(callers.map(|caller| format!("{caller}, by the permission {name}")));
             self.open
-                .extend(sets_mode(policy, "Permissive").then(|| format!("the ports that your MeshTLS {name} selects")));
+                .extend(sets_mode(policy, "Permissive").then(|| format!("the ports that the MeshTLS {name} selects")));
         }
     }
 

@@ -270,7 +270,7 @@ impl Uninstall {
             "Workloads to restart without sidecars: {count}. They lose encryption, permissions, and calls to and from other zones."
         ));
         let question = format!(
-            "Delete Ursa with its policies, keys, volumes and backups from {}?",
+            "Delete Ursa with its namespace, policies, keys, volumes and backups from {}?",
             self.clusters.join(", ")
         );
         require(self.yes || confirm(&question, "--yes")?, "nothing was changed")?;
