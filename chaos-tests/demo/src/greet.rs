@@ -250,7 +250,10 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
     );
     add(
         &"Put a program of your own into the mesh:",
-        &["ursactl run orders --port 8000 -- python3 -m http.server 8000 --bind 127.0.0.1".to_owned()],
+        &[format!(
+            "ursactl run orders --port 8000 -- python3 -m http.server 8000 --bind 127.0.0.1 -d {}",
+            short(&demo.places.resources)
+        )],
     );
     add(&"Addresses", &addresses(demo));
     text += "\nMore to try: docs/start/demo.md. Ctrl-C stops everything.\n";
