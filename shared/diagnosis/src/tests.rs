@@ -249,7 +249,8 @@ fn a_call_is_judged_by_the_rollout_that_has_reached_its_proxies() {
     let checks = check::of(&evidence(&mesh)).checks;
     assert!(
         checks
-            .last()
+            .iter()
+            .find(|one| one.check == "rollouts")
             .unwrap()
             .finding
             .message
