@@ -233,7 +233,9 @@ impl Outage {
     /// Takes the edge's counts since the last call of this method.
     pub(crate) fn count(&mut self, counts: &Counts) {
         let tally = Tally::of((self.trouble.kind, self.usual_p95), counts);
-        self.good_in_a_row = if tally.bad > 0.0 { 0.0 } else { self.good_in_a_row + tally.calls };
+        let is_answered = counts.requests == 0 && counts.received_bytes > 0;
+        let good = tally.calls.max(u8::from(is_answered).into());
+        self.good_in_a_row = if tally.bad > 0.0 { 0.0 } else { self.good_in_a_row + good };
     }
 
     /// Returns the number of good calls that show the end of the outage. `None` while the calls are worse than before it, or too few.

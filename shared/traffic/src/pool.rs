@@ -18,6 +18,8 @@ const POOL_READINGS: u32 = 3;
 const STALL_READINGS: u32 = 4;
 /// Number of readings between two looks at the sockets of a healthy pool.
 const SAMPLE_READINGS: u32 = 30;
+/// A stall counts twice in a reading that covers more than this many seconds.
+const LONG_READING: f64 = 15.0;
 /// Maximum size of a greeting, with a chain of TLS certificates, in bytes.
 const MAX_GREETING: f64 = 16_384.0;
 /// The longest timeout of a caller that is recognised, in seconds. Pools renew their connections after longer times.
@@ -123,7 +125,8 @@ impl Pool {
             );
         }
         if self.is_stalled(now) || self.is_waiting == Some(true) {
-            counts.add_reason(Reason::Stalled, 1);
+            // A sidecar that reports rarely would otherwise never have enough failures for an outage.
+            counts.add_reason(Reason::Stalled, if seconds > LONG_READING { 2 } else { 1 });
         }
         // Connections without a greeting fail by their own outcome.
         if self.gives_up(counts, reading, now) && counts.received_bytes > 0 {

@@ -36,7 +36,7 @@ pub enum Reason {
     Timeout,
     /// The caller disconnected before the response began.
     Abandoned,
-    /// A pool of TCP connections has sent data, and gets nothing back. It counts once in each report, because Envoy sees no queries.
+    /// A pool of TCP connections has sent data, and gets nothing back. It counts in each report, because Envoy sees no queries.
     Stalled,
     /// The response began, but did not complete.
     BrokeOff,

@@ -176,6 +176,14 @@ async fn a_hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_r
     }
     let in_use = Wait::new("each pool has had answers for 20 s").deadline(Duration::from_secs(60));
     in_use.until(async || answers.iter().all(|count| count.load(Relaxed) >= 40)).await;
+    // On a busy machine, a sidecar reports less often, and so recognises a pool later.
+    let mut totals = std::collections::BTreeSet::new();
+    until_right("the sidecar has sent five more reports", async || {
+        let traffic = mesh.global().get("/traffic?to=idle&window=1h").await.unwrap();
+        totals.insert(traffic["total"]["receivedBytes"].as_u64());
+        Vec::from_iter((totals.len() <= 5).then(|| format!("{totals:?}")))
+    })
+    .await;
 
     lock.exchange(b"Q", "select pg_advisory_lock(1)").await.unwrap();
     is_outage.send_replace(true);

@@ -83,9 +83,16 @@ impl Host {
     fn is_outside(&self, state: &MeshState<'_>, is_named: bool) -> bool {
         let labels = Vec::from_iter(self.name.split('.'));
         let mut namespaces = state.proxies.iter().filter_map(|proxy| proxy.resource.label(labels::K8S_NAMESPACE));
+        // A Pod of a headless Service has the name `POD.SERVICE.NAMESPACE`.
+        let mut services = state
+            .picture
+            .destinations
+            .iter()
+            .map(|one| ursa_rollout::service_name(one.resource()));
+        let is_pod = labels.len() == 3 && self.name.rsplit_once('.').is_some_and(|(pod, _)| services.any(|name| name == pod));
         match (self.address, &labels[..]) {
             (Some(address), _) if address.is_loopback() => false,
-            _ if is_named => true,
+            _ if is_named || is_pod => is_named,
             // The virtual IPs of services begin at 240.0.0.0.
             (Some(IpAddr::V4(address)), _) => !address.is_private() && address.octets()[0] < 240,
             (Some(IpAddr::V6(address)), _) => !address.is_unique_local(),

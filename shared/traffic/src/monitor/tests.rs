@@ -230,3 +230,25 @@ fn a_partial_outage_that_becomes_total_keeps_both_times() {
     let times = [outage.trouble.since, outage.worst_since].map(|time| time - START);
     assert!(matches!(times, [124..=130, 294..=300]), "{times:?}");
 }
+
+#[test]
+fn a_stall_begins_and_ends_although_its_sidecar_reports_only_every_thirty_seconds() {
+    let pool = std::cell::RefCell::new(crate::pool::Pool::default());
+    let (_, troubled) = play_counts(1000, |second| {
+        let (mut pool, mut counts, is_locked) = (pool.borrow_mut(), Counts::default(), (300..600).contains(&second));
+        if second.is_multiple_of(30) {
+            counts.received_bytes = if is_locked { 0 } else { 500 };
+            pool.judge(
+                &mut counts,
+                crate::pool::Reading {
+                    seconds: 30.0,
+                    open: 4,
+                    brief: 0,
+                },
+            );
+            pool.take_sockets(4, if is_locked { 4 } else { 0 });
+        }
+        counts
+    });
+    assert!(matches!(troubled[..], [300..450, .., 600..800]), "{troubled:?}");
+}
