@@ -10,7 +10,7 @@ use kube::{
 };
 use parking_lot::Mutex;
 use serde_json::json;
-use tracing::warn;
+use tracing::{Dispatch, instrument::WithSubscriber, warn};
 use ursa_diagnosis::{Code, Finding, Verdict};
 use ursa_model::{Kind, ZoneName};
 use ursa_plane::Host;
@@ -94,7 +94,9 @@ impl Prober {
             dry_run: true,
             ..PostParams::default()
         };
-        Some(match within(INTERVAL, api.create(&dry_run, &object)).await {
+        // Disable the logging of kube, which would log an error for each failed probe.
+        let create = api.create(&dry_run, &object).with_subscriber(Dispatch::none());
+        Some(match within(INTERVAL, create).await {
             Ok(Ok(created)) if created.labels().get(PROBE_NAME) != object.labels().get(PROBE_NAME) => return None,
             // The task that registers the webhooks reports why they are missing.
             Ok(Ok(_)) => unknown("they are not registered"),

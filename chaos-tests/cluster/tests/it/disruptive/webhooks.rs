@@ -50,6 +50,13 @@ async fn emptied_webhooks_are_restored_and_a_deleted_object_is_reported() {
         )
         .await;
     patched_pod.refused("webhooks are not registered").await;
+    for exempt in [
+        "kuma.io/sidecar-injection=disabled",
+        "kuma.io/sidecar-injection=no",
+        "openshift.io/build.name=a",
+    ] {
+        dry_run_pod(&shop, "a=b").args("--labels").arg(exempt).run().await;
+    }
     Command::new("kubectl create -f -").stdin(&mutating).run().await;
     patched_pod.prints(PATCHED_LIMIT).await;
 }
