@@ -13,7 +13,6 @@ pub(super) use self::{annotations::ignored, containers::default_seccomp};
 use self::{
     changes::{ANNOTATIONS, Changes, INIT_CONTAINERS, LABELS, VOLUMES, all_containers, applications},
     containers::{CA_VARIABLE, CONTROL_PLANE, IMAGE_VARIABLE, INSTALL, TRANSPARENT},
-    platform::POD_SECURITY,
 };
 use super::{
     patches::{self, Patches},
@@ -110,11 +109,6 @@ pub(super) enum Error {
     Annotation { key: &'static str, wanted: &'static str },
     #[error("container {container} runs as user {user}, which is the sidecar's")]
     User { container: String, user: i64 },
-    #[error(
-        "the Pod security level {0} refuses the init container {INIT}: set cni.enabled=true in the zone's chart, \
-         or remove the namespace's label {POD_SECURITY}"
-    )]
-    PodSecurity(String),
     #[error("container {container} listens on port {port}, which is the sidecar's: let the application listen at another one")]
     Port { container: String, port: u16 },
     #[error(
@@ -229,11 +223,6 @@ fn inject(
     let readable = Vec::from_iter(injected.iter().filter_map(|container| Container::deserialize(container).ok()));
     warnings.extend(resources::lost_class(spec, &readable));
     resources::add_to_pod(spec, &readable, &mut changes);
-    if !sidecar.cni && sidecar.user != platform::DEFAULT_USER {
-        warnings.push(format!(
-            "container {INIT} runs as root, outside of the namespace's user IDs: set cni.enabled=true in the zone's chart"
-        ));
-    }
     platform::add_access(spec, sidecar, &mut changes);
     if spec.init_containers.is_none() {
         changes.add(INIT_CONTAINERS, Vec::<Container>::new());

@@ -48,17 +48,15 @@ impl Injector {
         })?;
         let mut sidecar = self.sidecar.clone();
         sidecar.user = platform::user_in(&of_namespace).map_err(Refusal::invalid)?;
-        if let Some(spec) = pod.spec.as_ref().filter(|_| inject::sidecar_of(pod).is_none()) {
-            platform::check_pod_security(spec, &of_namespace, &sidecar).map_err(Refusal::invalid)?;
-            if platform::lacks_cluster_dns(spec) {
-                sidecar.control_plane_ip = Box::pin(self.control_plane_ip()).await?;
-            }
+        if pod.spec.as_ref().is_some_and(platform::lacks_cluster_dns) {
+            sidecar.control_plane_ip = Box::pin(self.control_plane_ip()).await?;
         }
         let needs_limit = sidecar.alone_lacks_cpu_limit(pod) && self.requires_cpu_limit(namespace).await;
         let warning = needs_limit.then(|| sidecar.limit_cpu());
         let mut injection = inject::patch(pod, mesh, &sidecar, &patches).map_err(Refusal::invalid)?;
         if let Some(injection) = &mut injection {
             injection.warnings.extend(warning);
+            injection.warnings.extend(platform::privilege_warning(&of_namespace, &sidecar));
         }
         Ok(injection)
     }

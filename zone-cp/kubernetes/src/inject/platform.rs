@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{HostAlias, LocalObjectReference, PodSpec};
 use kube::api::ObjectMeta;
 
-use super::{Error, Sidecar, changes::Changes, containers::WORK_VOLUME, must_be};
+use super::{Error, INIT, Sidecar, changes::Changes, containers::WORK_VOLUME, must_be};
 
 /// The user that a sidecar runs as by default. Its own connections are not redirected.
 pub(crate) const DEFAULT_USER: i64 = 5678;
 /// OpenShift's annotation with the user IDs that a namespace may use, as `FIRST/COUNT` or `FIRST-LAST`.
 const USER_RANGE: &str = "openshift.io/sa.scc.uid-range";
 /// The label with a namespace's Pod security level.
-pub(super) const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
+const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
 /// The annotation that lists the `emptyDir` volumes for which Cluster Autoscaler does not keep a node. Source: its FAQ.
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
 
@@ -35,13 +35,14 @@ pub(crate) fn user_in(namespace: &ObjectMeta) -> Result<i64, Error> {
     last().ok_or_else(|| must_be(USER_RANGE, "a range such as 1000650000/10000, in the namespace"))
 }
 
-/// Refuses a Pod whose init container the API server would refuse, because its message does not name the way out. A cluster may exempt
-/// the Pods of a RuntimeClass. Source: <https://kubernetes.io/docs/concepts/security/pod-security-admission/>.
-pub(crate) fn check_pod_security(spec: &PodSpec, namespace: &ObjectMeta, sidecar: &Sidecar) -> Result<(), Error> {
-    match namespace.labels.as_ref().and_then(|all| all.get(POD_SECURITY)) {
-        Some(level) if level != "privileged" && !sidecar.cni && spec.runtime_class_name.is_none() => Err(Error::PodSecurity(level.clone())),
-        _ => Ok(()),
-    }
+/// Returns a warning if the API server will probably refuse the init container, because its own message does not name the way out. A
+/// cluster may exempt the Pod. Source: <https://kubernetes.io/docs/concepts/security/pod-security-admission/>.
+pub(crate) fn privilege_warning(namespace: &ObjectMeta, sidecar: &Sidecar) -> Option<String> {
+    let level = namespace.labels.as_ref().and_then(|all| all.get(POD_SECURITY));
+    let is_restricted = level.is_some_and(|level| level != "privileged") || sidecar.user != DEFAULT_USER;
+    (is_restricted && !sidecar.cni).then(|| {
+        format!("container {INIT} needs root and NET_ADMIN, which this namespace restricts: set cni.enabled=true in the zone's chart")
+    })
 }
 
 /// Whether a Pod cannot resolve `SERVICE.NAMESPACE.svc`, because its resolver does not search the cluster's domain.
