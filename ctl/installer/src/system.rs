@@ -143,7 +143,8 @@ pub(crate) fn names() -> Vec<String> {
     let shown = run("ip", &["-o", "address", "show", "scope", "global"]).unwrap_or_default();
     // `ip` prints lines like this: 2: eth0 inet 10.0.0.5/24 brd ...
     let addresses = shown.lines().filter_map(|line| line.split_whitespace().nth(3)?.split('/').next());
-    let mut names: Vec<String> = addresses.map(str::to_owned).collect();
+    // The redirection of traffic adds ::6 to the loopback interface.
+    let mut names: Vec<String> = addresses.filter(|address| *address != "::6").map(str::to_owned).collect();
     let name = run("hostname", &["--fqdn"]).unwrap_or_default().trim().to_ascii_lowercase();
     names.extend(Some(name).filter(|name| name.contains('.') && !name.starts_with("localhost")));
     names
