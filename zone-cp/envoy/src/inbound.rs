@@ -32,8 +32,8 @@ use super::{
 };
 use crate::plan::protocol::HttpProtocol;
 
-/// Matches each SNI by which a zone's ingress passes a connection on to a sidecar. Envoy stores an SNI in lower case.
-const MESH_SNI: &str = r"(\C*\.)?sni\.mz?svc\.\C*";
+/// Matches each SNI by which a zone's ingress passes a connection on to a sidecar.
+const MESH_SNI: &str = r"(?i)(\C*\.)?sni\.mz?svc\.\C*";
 /// Kuma's header with the caller's labels. It is removed before a request reaches the application.
 pub(super) const TAGS_HEADER: &str = "x-kuma-tags";
 
@@ -200,7 +200,7 @@ pub(super) fn made_for(matched: &Matched, section: &str, way: InboundTarget) -> 
     made
 }
 
-/// Returns the chain for mesh callers and, if `is_open`, a plaintext chain. Plaintext callers have no identity, so no permission applies to them.
+/// Returns the chain for mesh callers and, if `is_open`, the chains for other callers. These have no identity, so no permission applies to them.
 fn chains(chain: FilterChain, is_open: bool) -> Vec<FilterChain> {
     if !is_open {
         return vec![chain];
@@ -214,16 +214,18 @@ fn chains(chain: FilterChain, is_open: bool) -> Vec<FilterChain> {
             http.deny_by_default = false;
             http.remember_caller = false;
         }
-        Handler::Tcp(tcp) => {
-            tcp.permissions = None;
-            // The zone's ingress checks no certificate, so anybody who reaches it could come here. An HTTP port refuses TLS anyway.
-            others.filters.push(Extension::new("envoy.filters.network.rbac", MESH_SNI, |regex| {
-                encode::refuse_server_names(regex)
-            }));
-        }
+        Handler::Tcp(tcp) => tcp.permissions = None,
     }
+    // Envoy never returns to a less specific match, so TLS that the application terminates needs its own chain.
+    // Source: Envoy, `FilterChainMatch` in `listener_components.proto`.
+    let own_tls = matches!(others.handler, Handler::Tcp(_)).then(|| {
+        let mut chain = FilterChain { only_tls: true, ..others.clone() };
+        // The zone's ingress checks no certificate, so anybody who reaches it could come here.
+        chain.filters.push(Extension::new("envoy.filters.network.rbac", MESH_SNI, |regex| encode::refuse_server_names(regex)));
+        chain
+    });
     let of_mesh = FilterChain { of_mesh: true, ..chain };
-    vec![of_mesh, others]
+    [of_mesh, others].into_iter().chain(own_tls).collect()
 }
 
 /// Whether some policy of the inbound matches on the SNI of a connection.

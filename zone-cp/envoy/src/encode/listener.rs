@@ -145,7 +145,7 @@ fn chain(chain: &FilterChain) -> ChainMessage {
 
 /// Builds the match that selects a chain's connections. Returns `None` if the chain takes all connections.
 fn matching(chain: &FilterChain) -> Option<FilterChainMatch> {
-    let by_tls = chain.of_mesh || !chain.server_names.is_empty();
+    let by_tls = chain.of_mesh || chain.only_tls || !chain.server_names.is_empty();
     (by_tls || !chain.addresses.is_empty() || chain.port.is_some()).then(|| FilterChainMatch {
         destination_port: chain.port.map(|port| uint(port.into())),
         transport_protocol: if by_tls { "tls".into() } else { String::new() },

@@ -46,7 +46,7 @@ pub fn check(plan: &Plan) -> Vec<String> {
                 .iter()
                 .map(String::as_str)
                 .chain(any)
-                .all(|sni| matches.insert((sni, &chain.addresses, chain.port, &chain.takes, chain.of_mesh)))
+                .all(|sni| matches.insert((sni, &chain.addresses, chain.port, &chain.takes, chain.of_mesh, chain.only_tls)))
             {
                 found.push(format!("listener {name} has two filter chains for one match"));
             }

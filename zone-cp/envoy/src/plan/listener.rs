@@ -168,6 +168,9 @@ pub struct FilterChain {
     /// Whether the chain accepts only mesh callers, which it recognises by their ALPN protocol.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub of_mesh: bool,
+    /// Whether the chain accepts only connections that begin with TLS.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_tls: bool,
     /// The settings for terminating mutual TLS. If absent, the chain does not terminate mesh TLS.
     pub tls: Option<DownstreamTls>,
     /// Terminates TLS from clients outside of the mesh. Never set together with `tls`.
@@ -219,6 +222,7 @@ impl FilterChain {
             port: None,
             takes: None,
             of_mesh: false,
+only_tls: false,
             tls: None,
             public_tls: None,
             filters: Vec::new(),
