@@ -21,9 +21,13 @@ use super::{
 };
 use crate::{
     Code, Finding, Subject, Verdict, hidden_zones, listed,
-    suggest::{FOR_OUTSIDE, UNLOCKED},
+    
 };
 
+/// The label of the policies that let all callers in until `ursactl lock` removes them. Its value says why they exist.
+pub const UNLOCKED: &str = "ursa.io/unlocked";
+/// The value of [`UNLOCKED`] for a port that stays open for callers without a sidecar.
+pub(crate) const FOR_OUTSIDE: &str = "outside";
 const TRUSTS_LOOPBACK: &str = "Some applications trust local callers, such as Redis without a password: make sure that yours do not";
 
 /// Whether a rule of a MeshTLS sets the mode `Permissive`. Returns `None` if it sets no mode.

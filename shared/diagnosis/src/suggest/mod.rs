@@ -16,15 +16,13 @@ mod reachable;
 mod tests;
 mod timeouts;
 
+use crate::hazards::FOR_OUTSIDE;
+pub use crate::hazards::UNLOCKED;
 pub use external::external;
 pub use permissions::permissions;
 pub use reachable::reachable_backends;
 pub use timeouts::timeouts;
 
-/// The label of the policies that let all callers in until `ursactl lock` removes them. Its value says why they exist.
-pub const UNLOCKED: &str = "ursa.io/unlocked";
-/// The value of [`UNLOCKED`] for a port that stays open for callers without a sidecar.
-pub(crate) const FOR_OUTSIDE: &str = "outside";
 /// Maximum length of a suggested policy's name. The name becomes a label value, which Kubernetes limits to this length.
 const MAX_NAME: usize = 63;
 
