@@ -219,9 +219,14 @@ fn chains(chain: FilterChain, is_open: bool) -> Vec<FilterChain> {
     // Envoy never returns to a less specific match, so TLS that the application terminates needs its own chain.
     // Source: Envoy, `FilterChainMatch` in `listener_components.proto`.
     let own_tls = matches!(others.handler, Handler::Tcp(_)).then(|| {
-        let mut chain = FilterChain { only_tls: true, ..others.clone() };
+        let mut chain = FilterChain {
+            only_tls: true,
+            ..others.clone()
+        };
         // The zone's ingress checks no certificate, so anybody who reaches it could come here.
-        chain.filters.push(Extension::new("envoy.filters.network.rbac", MESH_SNI, |regex| encode::refuse_server_names(regex)));
+        chain.filters.push(Extension::new("envoy.filters.network.rbac", MESH_SNI, |regex| {
+            encode::refuse_server_names(regex)
+        }));
         chain
     });
     let of_mesh = FilterChain { of_mesh: true, ..chain };

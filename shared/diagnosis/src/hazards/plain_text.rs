@@ -19,10 +19,7 @@ use super::{
     ports::Port,
     survey::{Proxy, Survey, rank},
 };
-use crate::{
-    Code, Finding, Subject, Verdict, hidden_zones, listed,
-    
-};
+use crate::{Code, Finding, Subject, Verdict, hidden_zones, listed};
 
 /// The label of the policies that let all callers in until `ursactl lock` removes them. Its value says why they exist.
 pub const UNLOCKED: &str = "ursa.io/unlocked";

@@ -222,7 +222,7 @@ impl FilterChain {
             port: None,
             takes: None,
             of_mesh: false,
-only_tls: false,
+            only_tls: false,
             tls: None,
             public_tls: None,
             filters: Vec::new(),

@@ -16,12 +16,17 @@ ursactl() {
   esac
 }
 east() { kubectl --context east "$@"; }
+front() { kubectl --context west -n front "$@"; }
 outside() { east -n kube-system exec traefik-shop -c app -- sh -c "$1"; }
 call() { kubectl --context $1 -n shop exec deploy/$2 -c app -- wget -qO- http://$3; }
 "#;
 /// Each call passes Traefik, `store` and `orders`, and leaves one line.
 const CALLS: &str = "outside '(while sleep 0.1; do echo $(busybox date +%T) $(busybox timeout 20 wget -qO- http://127.0.0.1:8000 2>&1); done) \
     >/tmp/calls 2>&1 </dev/null &'";
+
+/// Starts a caller of `store` in another namespace of west, which gets its sidecar after `shop` is locked.
+const FRONT: &str = "front create namespace front; front create deployment front --image $SHELL_IMAGE -- \
+    sh -c 'trap exit TERM; while sleep 1; do wget -qO- http://store.shop.svc.cluster.local; done'";
 
 fn shell(script: &str) -> Command {
     Command::new("bash -c").arg(format!("{PRELUDE}{script}"))
@@ -113,6 +118,7 @@ async fn four_commands_make_a_mesh_and_no_call_fails() {
     run(install).await;
     run("export URSACTL_CONFIG=$WORK/colleague.yaml; ursactl login east; ursactl zones # expect: west").await;
 
+    run(FRONT).await;
     shell(CALLS).run().await;
     shell("ursactl add east/shop west/shpo").refused("did you mean \"shop\"").await;
     run("ursactl add east/shop --dry-run | ursactl apply --dry-run -f - # expect: would be created").await;
@@ -125,10 +131,20 @@ async fn four_commands_make_a_mesh_and_no_call_fails() {
     run(allow).await;
     shell("ursactl lock shpo").refused("did you mean \"shop\"").await;
     run("ursactl lock shop --dry-run # expect: mode: Permissive").await;
+    shell("ursactl lock shop --dry-run").prints("from orders.shop in west").await;
     run(lock).await;
+    let front_calls = "front exec deploy/front -- wget -qO- http://store.shop.svc.cluster.local # expect: hello";
+    run("ursactl add west/front").await;
+    run(front_calls).await;
+    shell("ursactl lock west/shop --strict --dry-run")
+        .prints("from front.front in west")
+        .await;
+    run("ursactl lock west/shop --strict --bake 10s # expect: west/shop is locked.").await;
+    run(front_calls).await;
+    shell("call west store store").refused("403").await;
     // A second `add` must not open the namespace again.
     run(add).await;
-    assert!(!run("ursactl check").await.contains("is not locked"));
+    assert!(!run("ursactl check").await.contains("shop is not locked"));
     run("call west orders store # expect: hello").await;
     run("call west store orders.shop.svc.east.mesh.local # expect: hello").await;
     shell("call east orders orders.shop.svc.west.mesh.local").refused("403").await;
