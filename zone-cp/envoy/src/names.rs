@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use ursa_model::url::HttpsUrl;
-pub use ursa_zone_xds::names::{INBOUND, TRUST_BUNDLE, inbound};
+pub use ursa_zone_xds::names::{INBOUND, TRUST_BUNDLE, inbound, pods};
 
 pub use super::plan::secret::{SPIRE_AGENT, SPIRE_BUNDLES};
 use super::plan::{Socket, listener::Direction};
@@ -17,11 +17,6 @@ pub const ON_DEMAND: &str = "self_on_demand";
 
 /// Name prefix of the listener and routes for calls to one port of a Pod. The Pod's address and the port follow it.
 pub const POD: &str = "self_pod_";
-
-/// Name of the cluster for calls to the Pods behind a service's port, at their own addresses.
-pub fn pods(port: &str, has_tls: bool) -> String {
-    format!("self_pods_{}{port}", if has_tls { "" } else { "plain_" })
-}
 
 /// Name suffix of the copy of a listener at the second address of a Pod or Service. A MeshProxyPatch for the listener applies to the copy.
 pub const SECOND_ADDRESS: &str = "@second-address";

@@ -211,18 +211,12 @@ impl Traffic {
             identity: world.spiffe_id(proxy),
             has_outcomes: connection.new.counts_outcomes,
         };
-        // Check listeners too. A port whose routes all lack a backend has a listener but no cluster.
-        let is_served = |name: &str| {
-            [XdsType::Cluster, XdsType::Listener]
-                .iter()
-                .any(|kind| served.of(*kind).contains_key(name))
-        };
         let has_inbounds = report.clusters.iter().any(|cluster| cluster.name.starts_with(names::INBOUND));
         let mesh = world.mesh(&report.mesh).filter(|_| has_inbounds);
         let ports = mesh.and_then(|mesh| Some(served_ports(mesh, mesh.dataplanes.get(&proxy.name)?)));
         let called = |name: &str| match ports.iter().flatten().find(|(inbound, _)| inbound == name) {
             Some((_, port)) => service(&port.to_string(), &report.mesh),
-            None if is_served(name) => service(name, &report.mesh).or_else(|| host_of_cluster(name).map(Callee::host)),
+            None if served.calls(name) => service(name, &report.mesh).or_else(|| host_of_cluster(name).map(Callee::host)),
             None => None,
         };
         let mut ledger = self.ledger.lock();

@@ -16,6 +16,11 @@ pub const OUTBOUND_PASSTHROUGH: &str = "self_transparentproxy_passthrough_outbou
 /// destination IP address follows the prefix.
 pub const WANTED: &str = "wanted:";
 
+/// Name of the cluster for calls to the Pods behind a service's port, at their own addresses.
+pub fn pods(port: &str, has_tls: bool) -> String {
+    format!("self_pods_{}{port}", if has_tls { "" } else { "plain_" })
+}
+
 /// The secret with the trust bundles of all trust domains.
 pub const TRUST_BUNDLE: &str = "system_trust_bundle";
 

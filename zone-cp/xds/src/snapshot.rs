@@ -142,6 +142,14 @@ pub struct ProxySnapshot {
 }
 
 impl ProxySnapshot {
+    /// Whether the proxy can make calls that count under this name, such as the KRI of a port. A port whose routes all lack a backend has a
+    /// listener but no cluster.
+    pub fn calls(&self, name: &str) -> bool {
+        let clusters = self.of(XdsType::Cluster);
+        let has_pods = |has_tls| clusters.contains_key(crate::names::pods(name, has_tls).as_str());
+        clusters.contains_key(name) || self.of(XdsType::Listener).contains_key(name) || has_pods(true) || has_pods(false)
+    }
+
     /// Returns a copy of this configuration with the endpoints from a newer `World` snapshot, or `None` if a full build is needed. The
     /// caller must ensure that only endpoints have changed.
     pub fn with_endpoints_of(&self, world: &World, mesh: &MeshWorld) -> Option<Self> {

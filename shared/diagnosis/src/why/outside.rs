@@ -110,7 +110,11 @@ pub(super) fn explain(state: &MeshState<'_>, caller: &Parsed<Dataplane>, text: &
     let conf: Option<Conf> = rule.and_then(|rule| rule.conf());
     let entries = conf.as_ref().and_then(|conf| conf.append_match.as_deref()).unwrap_or_default();
     let allowing = entries.iter().find(|entry| host.is_allowed_by(entry) == Some(true));
-    if !host.is_outside(state, allowing.is_some_and(|entry| entry.value != "*")) {
+    // A Pod may have a public address, as in IPv6 clusters.
+    let is_pod = host
+        .address
+        .is_some_and(|address| super::pod::find(state, caller, address, None).is_some());
+    if is_pod || !host.is_outside(state, allowing.is_some_and(|entry| entry.value != "*")) {
         return None;
     }
     let (name, title) = (caller.resource.display_name(), format!("{}:{}", host.name, host.port));

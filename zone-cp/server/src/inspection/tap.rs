@@ -18,7 +18,6 @@ use ursa_traffic::{
     tap::{self, Call, MAX_CALLS, Request, ZoneCalls},
 };
 use ursa_zone_world::{proxy::ProxyId, world::MeshWorld};
-use ursa_zone_xds::snapshot::XdsType;
 
 use super::Inspection;
 use crate::traffic::served_ports;
@@ -93,13 +92,11 @@ fn callers<'a>(zone: &Inspection, mesh: &'a MeshWorld, request: &Request, notes:
             .any(|name| tap::names(&request.from, name, &caller.namespace));
         let has_called = known.contains(&caller);
         let may_call = || {
-            let has_port = |kind| {
-                connection
-                    .served()
-                    .is_some_and(|served| ports.iter().any(|port| served.of(kind).contains_key(port.as_str())))
-            };
             let may_leave = request.service == PASSTHROUGH && proxy.spec.networking.transparent_proxying.is_some();
-            may_leave || has_port(XdsType::Cluster) || has_port(XdsType::Listener)
+            may_leave
+                || connection
+                    .served()
+                    .is_some_and(|served| ports.iter().any(|port| served.calls(port)))
         };
         if !(is_named || request.from.is_empty() && (has_called || may_call())) {
             continue;

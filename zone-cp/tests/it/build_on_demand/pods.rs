@@ -83,6 +83,10 @@ fn a_pods_change_concerns_only_the_sidecars_that_called_its_address() {
         ["10.244.0.3:8080", "10.244.0.3:9100"]
     );
     assert!(services(&snapshot).is_empty());
+    assert!(
+        snapshot.calls("kri_msvc_default_east__cart_9100"),
+        "the zone must accept its reports"
+    );
     let concerns = |change: &dyn Fn(&mut Zone)| {
         let mut zone = zone.clone();
         change(&mut zone);
