@@ -5,11 +5,12 @@ use ursa_api::applied::{Applied, ZoneState};
 use ursa_api::in_effect::InEffect;
 use ursa_ctl_client::client::{Answer, Client, runtime, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_diagnosis::{LostProxy, listed};
 use ursa_runtime::lease::Deadline;
 use ursa_traffic::verdict::Assessment;
 
 use crate::kinds::part;
-use crate::terminal::{Progress, line, note};
+use crate::terminal::{Progress, line, note, warn};
 
 /// Duration of one long poll. The progress line is updated after each poll.
 const STEP: Duration = Duration::from_secs(2);
@@ -75,6 +76,9 @@ impl Wait {
             return has_zones.then_some(()).ok_or_else(|| Error::new(Exit::NotFound, message));
         }
         if for_proxies(client, revision, deadline, until)? {
+            if until == Until::All {
+                warn_of_lost(client);
+            }
             return Ok(());
         }
         let message = "What the proxies run is not known: the control plane is Kuma, or of an earlier version";
@@ -83,6 +87,20 @@ impl Wait {
             false => return Err(Error::new(Exit::NotFound, format!("the change is made. {message}"))),
         }
         Ok(())
+    }
+}
+
+/// Warns of lost proxies, which are dead or only cut off. They do not fail the wait, because a dead one would do so for a day.
+fn warn_of_lost(client: &mut Client) {
+    let lost = client
+        .get("/dataplanes/_lost")
+        .and_then(|list| typed::<Vec<LostProxy>>(&list["items"]));
+    match lost.map(|all| listed(all.iter().map(LostProxy::title))) {
+        Ok(names) if names.is_empty() => {}
+        Ok(names) => warn(&format!(
+            "these proxies were lost in the last day, and lack the change if they still run: {names}"
+        )),
+        Err(error) => warn(&format!("it is not known whether lost proxies lack the change: {error}")),
     }
 }
 

@@ -78,7 +78,7 @@ impl SilenceRequest {
         };
         let reason = match &Vec::from_iter(found.into_iter().map(silence))[..] {
             [one] => return Ok(one.clone()),
-            [] => "no service, workload or zone has this name; `ursactl get services` and `ursactl zones` list them".to_owned(),
+            [] => "no service, workload or zone has this name; `ursactl get services` and `ursactl zones` list them. Give the zone of a service with `--zone`".to_owned(),
             several => format!(
                 "it can mean {}. Write NAME.NAMESPACE or name the mesh, or give only the zone",
                 listed(several.iter().map(ToString::to_string))

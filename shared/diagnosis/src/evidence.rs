@@ -77,7 +77,7 @@ fn details_of_older_zone(message: &str) -> EventDetails {
 
 impl LostProxy {
     /// The proxy's name for messages. Its Dataplane is gone, so only the hashed name and the workload are known.
-    pub(crate) fn title(&self) -> String {
+    pub fn title(&self) -> String {
         match self.workload.is_empty() || self.zone.is_empty() {
             true => self.name.clone(),
             false => format!("one of {} in {}", self.workload, self.zone),
