@@ -89,10 +89,17 @@ pub(super) fn wait_for_pods(release: &Release, timeout: Duration) -> Result<()> 
                     cluster.delete(&release.namespace, &["pod", name(pod)])?;
                 }
             }
-            workload.require_rolled_out(cluster)?;
+            match workload.require_rolled_out(cluster) {
+                // The Pod names this value when it cannot write its volume, and waiting does not help.
+                Err(error) if error.to_string().contains("storage.initOwner") && release.value("/storage/initOwner") == false => {
+                    let message = "the volumes belong to root: run the command again with --set storage.initOwner=true";
+                    return Ok(Err(Error::failed(message).about(&cluster.context)));
+                }
+                result => result?,
+            }
         }
-        Ok(())
-    })
+        Ok(Ok(()))
+    })?
 }
 
 /// A release with the values that it shall have.

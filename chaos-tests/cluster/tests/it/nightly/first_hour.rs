@@ -93,6 +93,11 @@ async fn begin_badly() {
     }
     run("ursactl install east west --dry-run # expect: existingSecret: ursa-join-west").await;
     shell("east get namespace ursa-system").refused("NotFound").await;
+    if setting("VALUES", "").contains("initOwner") {
+        shell("ursactl install east --set storage.initOwner=false")
+            .refused("again with --set storage.initOwner=true")
+            .await;
+    }
     run("set -m; ursactl install east & east -n ursa-system wait --for=create secret/sh.helm.release.v1.east.v1 --timeout=5m; kill -KILL -- -$!").await;
     run("helm --kube-context east list -A; ursactl install east # expect: east calls east").await;
 }
