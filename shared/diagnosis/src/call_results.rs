@@ -1,6 +1,6 @@
 //! The last steps of `why`: the results of such calls in the last minute, and their alarms.
 
-use ursa_traffic::{Counts, Reason, Window, picture::Figures};
+use ursa_traffic::{Counts, Reason, Window, alarms::describe_silence, detector::Kind, picture::Figures};
 
 use crate::{
     Evidence, Verdict, check, incident,
@@ -48,7 +48,18 @@ pub fn findings(ends: &CallEndpoints, evidence: &Evidence, latest: &[Window]) ->
         };
         Finding::new(Step::Alarm, verdict, finding.message, finding.advice)
     };
-    let alarms: Vec<Finding> = own.map(alarm).collect();
+    let mut alarms: Vec<Finding> = own.map(alarm).collect();
+    // An alarm leaves out a caller that has stopped while others go on.
+    let degraded = evidence
+        .findings
+        .iter()
+        .flat_map(|zone| &zone.findings)
+        .flat_map(|zone| &zone.edges);
+    let mut failed = degraded.filter(|one| ends.includes(&one.edge) && one.troubles.iter().any(|trouble| trouble.kind == Kind::Failed));
+    let silence = failed.find_map(|one| Some(describe_silence(one.quiet_since?, Kind::Failed, &one.counts)));
+    if let Some(silence) = silence.filter(|_| alarms.is_empty()) {
+        alarms.push(Finding::new(Step::Alarm, Verdict::Unknown, format!("There was {silence}"), ""));
+    }
     let mut calls = match evidence.missing.iter().find(|missing| missing.zone == ends.edge.from.zone) {
         Some(missing) => {
             let message = format!("The calls from zone {} are not known: {}", missing.zone, missing.reason);

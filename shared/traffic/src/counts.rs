@@ -298,8 +298,11 @@ impl Counts {
         denials > 0 && (denials >= answers || denials.saturating_mul(10) >= self.calls())
     }
 
-    /// Whether the counts say anything about the service: they have a call, a failure, or an answer on an open connection.
-    pub(crate) fn has_news(&self) -> bool {
+    /// Whether the counts say anything about the service: for HTTP a request, and for TCP a call, a failure or an answer.
+    pub(crate) fn has_news(&self, is_http: bool) -> bool {
+        if is_http {
+            return self.requests > 0;
+        }
         self.calls() > 0 || self.failures() > 0 || self.stalls() > 0 || self.received_bytes > 0
     }
 

@@ -67,6 +67,10 @@ impl Deploys {
             (last.version, last.is_new_version) = (step.version, step.is_new_version);
         }
         last.until = step.until;
+        // An instance of this series can itself be replaced by a later one.
+        let newest = last.started.last().cloned();
+        last.started
+            .retain(|name| Some(name) == newest.as_ref() || !step.ended.contains(name));
         last.ended
             .extend(step.ended.into_iter().filter(|name| !last.started.contains(name)));
         last.started.extend(step.started);
@@ -103,6 +107,7 @@ mod tests {
         };
         let replaced = [(100, "+new"), (110, "-old")];
         assert_eq!([50, 105, 400].map(|since| explains(&replaced, since)), [false, true, false]);
+        assert!(explains(&[(40, "+old"), (100, "+new"), (105, "-old")], 115));
         assert!(explains(&[(100, "-same"), (110, "+same")], 115));
         assert!(!explains(&[(100, "+new"), (110, "-new")], 115) && !explains(&[(100, "+new"), (400, "-old")], 405));
     }

@@ -255,8 +255,11 @@ impl Monitor {
 
     fn describe(&self, now: u64, ledger: &Ledger, edge: &Edge, watch: &Watch) -> DegradedEdge {
         let mut troubles = self.troubles(edge, watch);
+        let is_http = self.last_calls.get(edge).is_some_and(|last| last.counts.requests > 0);
         for trouble in &mut troubles {
-            trouble.recovering = ledger.recent(edge).and_then(|recent| outage::recovering(trouble, recent, now));
+            trouble.recovering = ledger
+                .recent(edge)
+                .and_then(|recent| outage::recovering(trouble, recent, is_http, now));
         }
         let outages = || self.outages.get(edge).into_iter().flatten();
         let outage_since = outages().map(|outage| outage.trouble.since).min();
@@ -270,7 +273,9 @@ impl Monitor {
             usual_p95: outages().find_map(|outage| outage.usual_p95).or_else(|| watch.usual_p95()),
             last_bad: ledger.last_bad(edge),
             quiet_since: last.filter(|last| last.is_quiet(now)).map(|last| last.at),
-            counts: last.filter(|_| !counts.has_news()).map_or(counts, |last| last.counts.clone()),
+            counts: last
+                .filter(|_| !counts.has_news(is_http))
+                .map_or(counts, |last| last.counts.clone()),
             seconds: Some(seconds),
         }
     }

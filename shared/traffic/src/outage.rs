@@ -62,6 +62,8 @@ pub struct Outage {
     pub usual_p95: Option<f64>,
     /// Number of good calls since the last bad one. A rare caller makes too few within the recent steps.
     good_in_a_row: f64,
+    /// Whether the calls are requests. After a restart, the edge's counts no longer say so.
+    is_http: bool,
 }
 
 /// Facts about an edge's past, with which the outage test compares the edge's recent calls.
@@ -132,16 +134,30 @@ fn tallies(measure: Measure, recent: Recent<'_>, now: u64) -> Vec<(u64, Tally)> 
     steps.map(|step| (step.begin, Tally::of(measure, &step.counts))).collect()
 }
 
-/// Like [`tallies`], for the end of an outage. A pool opens no connections when it is well again, so a step with answers on its old ones
-/// counts as a good call.
-fn tallies_of_recovery(measure: Measure, recent: Recent<'_>, now: u64) -> Vec<(u64, Tally)> {
-    let mut all = tallies(measure, recent, now);
-    for ((_, tally), step) in all.iter_mut().rev().zip(recent.steps.iter().rev()) {
-        if recent.total.requests == 0 && step.counts.received_bytes > 0 && tally.bad == 0.0 {
-            tally.calls = tally.calls.max(1.0);
-        }
+/// Counts the calls that can show the end of an outage. For HTTP these are only requests, because proxies also ping idle connections. A
+/// TCP pool opens no connections when it is well again, so answers on its old ones count as a good call.
+fn tally_of_recovery(measure: Measure, counts: &Counts, is_http: bool) -> Tally {
+    if is_http && counts.requests == 0 {
+        // Envoy reports latencies later than their requests.
+        return if measure.0 == Kind::Slow {
+            Tally::of(measure, counts)
+        } else {
+            Tally::default()
+        };
     }
-    all
+    let mut tally = Tally::of(measure, counts);
+    if counts.requests == 0 && counts.received_bytes > 0 && tally.bad == 0.0 {
+        tally.calls = tally.calls.max(1.0);
+    }
+    tally
+}
+
+/// Like [`tallies`], for the end of an outage.
+fn tallies_of_recovery(measure: Measure, recent: Recent<'_>, is_http: bool, now: u64) -> Vec<(u64, Tally)> {
+    let steps = recent.steps.iter().filter(|step| step.begin + RECENT > now);
+    steps
+        .map(|step| (step.begin, tally_of_recovery(measure, &step.counts, is_http)))
+        .collect()
 }
 
 /// Returns the 95th percentile of the calls before the last [`SLOW_RECENT`] seconds, if there were enough.
@@ -222,6 +238,7 @@ impl Outage {
             worst_since: trouble.since,
             usual_p95,
             good_in_a_row: 0.0,
+            is_http: recent.total.requests > 0,
         })
     }
 
@@ -232,17 +249,16 @@ impl Outage {
 
     /// Takes the edge's counts since the last call of this method.
     pub(crate) fn count(&mut self, counts: &Counts) {
-        let tally = Tally::of((self.trouble.kind, self.usual_p95), counts);
-        let is_answered = counts.requests == 0 && counts.received_bytes > 0;
-        let good = tally.calls.max(u8::from(is_answered).into());
-        self.good_in_a_row = if tally.bad > 0.0 { 0.0 } else { self.good_in_a_row + good };
+        self.is_http |= counts.requests > 0;
+        let tally = tally_of_recovery((self.trouble.kind, self.usual_p95), counts, self.is_http);
+        self.good_in_a_row = if tally.bad > 0.0 { 0.0 } else { self.good_in_a_row + tally.calls };
     }
 
     /// Returns the number of good calls that show the end of the outage. `None` while the calls are worse than before it, or too few.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a sum of counts")]
     pub fn proof_of_end(&self, recent: Recent<'_>, now: u64) -> Option<u64> {
         let Trouble { kind, share, usual, .. } = self.trouble;
-        let steps = tallies_of_recovery((kind, self.usual_p95), recent, now);
+        let steps = tallies_of_recovery((kind, self.usual_p95), recent, self.is_http, now);
         // Look at the calls of the last `RECOVERED_SECONDS`, and go further back if there are too few. A total outage needs fewer good
         // calls to show its end than a partial one.
         let mut calls = 0.0;
@@ -259,8 +275,8 @@ impl Outage {
 }
 
 /// Returns the seconds since an edge's last bad call, if enough good calls have followed to show that its trouble is ending.
-pub fn recovering(trouble: &Trouble, recent: Recent<'_>, now: u64) -> Option<u64> {
-    let steps = tallies_of_recovery((trouble.kind, None), recent, now);
+pub fn recovering(trouble: &Trouble, recent: Recent<'_>, is_http: bool, now: u64) -> Option<u64> {
+    let steps = tallies_of_recovery((trouble.kind, None), recent, is_http, now);
     let good = steps.iter().rev().take_while(|(_, step)| step.bad == 0.0);
     let seconds = now.saturating_sub(good.clone().last()?.0);
     let is_proven = trouble.kind != Kind::Slow && seconds >= 2 * STEP && Tally::sum(good).calls * trouble.share >= EXPECTED_BAD;

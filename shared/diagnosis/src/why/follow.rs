@@ -29,10 +29,18 @@ pub(super) struct Call<'a> {
     pub(super) is_check: bool,
 }
 
-/// Whether it is certain that the permissions let each request of an edge in.
+/// Whether it is certain that the permissions let each request of an edge in, or its caller has left.
 pub(crate) fn lets_all_in(state: &MeshState<'_>, survey: &Survey, edge: &ursa_traffic::Edge) -> bool {
     if edge.from.is_outside() {
         return permission::lets_outside_in(state, &edge.to);
+    }
+    // A job that has ended must not turn its application's refusals into a page.
+    if !state
+        .proxies
+        .iter()
+        .any(|proxy| crate::evidence::caller(&proxy.resource) == edge.from)
+    {
+        return true;
     }
     // A gateway has guards of its own.
     let Some((caller, port)) = state.ends_of(edge).filter(|(caller, _)| state.matched(caller).gateway.is_none()) else {

@@ -158,9 +158,12 @@ impl Monitor {
         for edge in degraded {
             let troubles = self.troubles_of(&edge);
             let last = self.last_calls.entry(edge.clone()).or_default();
-            let newest = ledger
-                .recent(&edge)
-                .and_then(|recent| recent.steps.iter().rfind(|step| step.counts.has_news()));
+            let newest = ledger.recent(&edge).and_then(|recent| {
+                recent
+                    .steps
+                    .iter()
+                    .rfind(|step| step.counts.has_news(last.counts.requests > 0 || recent.total.requests > 0))
+            });
             if let Some(at) = newest.map(|step| step.begin).filter(|at| *at > last.at) {
                 let since = troubles.iter().map(|trouble| trouble.since).min().unwrap_or(0);
                 (last.at, last.counts) = (at, ledger.counts(&edge, at, at.saturating_sub(since).min(MINUTE)));

@@ -91,12 +91,18 @@ impl Zone {
 fn only_good_calls_end_an_alarm_also_over_hours_and_restarts() {
     for failed in [2, 5, 20] {
         let mut zone = Zone::failing(failed);
-        for counts in [requests(failed, 5.0), Counts::default(), Counts::default()] {
+        let pings = Counts {
+            sent_bytes: 17,
+            received_bytes: 17,
+            ..Counts::default()
+        };
+        for counts in [requests(failed, 5.0), pings, Counts::default()] {
             zone.restart();
             assert_eq!(zone.play(8000, |_| counts.clone()).len(), 4000, "{failed} of 20");
             let edge = zone.findings().edges.remove(0);
             assert!(edge.troubles[0].usual < 0.005 && edge.counts.failed() > 0, "{edge:?}");
-            assert_eq!(edge.quiet_since.is_some(), counts.is_empty());
+            assert_eq!(edge.quiet_since.is_some(), counts.requests == 0);
+            assert_eq!(edge.troubles[0].recovering, None);
         }
         zone.play(90, |_| requests(0, 5.0));
         assert!(zone.has_proof(), "{failed} of 20");
