@@ -103,7 +103,7 @@ impl Removal {
         let uninstall = |one: &Release| format!("# helm --kube-context {context} -n {} uninstall {}\n", one.namespace, one.name);
         let steps = self.labelled.iter().map(unlabel).chain([self.restarts.comments(&self.cluster)]);
         steps.chain(self.releases().map(uninstall)).collect::<String>()
-            + &format!("# Then Ursa's CRDs, Secrets and volumes in {context} are deleted.\n")
+            + &format!("# Then Ursa's CRDs, Secrets and volumes in {context} are deleted, and its namespace if `install` has made it.\n")
     }
 
     /// Removes the releases, and what Helm leaves. A namespace that `install` has not created stays.

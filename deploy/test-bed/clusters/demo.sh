@@ -138,6 +138,7 @@ secret ursa-admin-token ca.crt >"$out/data/global.crt"
 secret ursa-admin-token token >"$out/data/global.token"
 # From step 4 on, the first cluster may change timeouts and faults at the global control plane.
 ursactl apply -f - >/dev/null <<'YAML'
+---
 { type: AccessRole, name: git, rules: [{ types: [MeshTimeout, MeshFaultInjection], access: [CREATE, UPDATE, DELETE] }] }
 ---
 { type: AccessRoleBinding, name: git, subjects: [{ type: User, name: git }], roles: [git] }
@@ -246,7 +247,7 @@ show lock "$shop" --yes --bake 10s
 pairs 200 "the callers that were seen still pass"
 check "another caller does not" "web has never called its own zone" has "HTTP/1.1 403" call kube-1 kube-1
 # The later steps add services, which all may call.
-ursactl apply --wait -f - >/dev/null <<<'{type: MeshTrafficPermission, name: all, spec: {rules: [{default: {allow: [{spiffeID: {type: Prefix, value: "spiffe://default."}}]}}]}}'
+ursactl apply --wait -f - >/dev/null <<<'{type: MeshTrafficPermission, mesh: default, name: all, spec: {rules: [{default: {allow: [{spiffeID: {type: Prefix, value: "spiffe://default."}}]}}]}}'
 
 # A service that has no Pod yet, and is called all the time.
 web late | sed 's/: web\b/: late/g; s/replicas: .*/replicas: 0/' | on 2 kubectl -n "$shop" apply -f - >/dev/null
