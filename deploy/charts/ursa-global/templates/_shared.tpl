@@ -47,6 +47,7 @@
   {{- if not (hasKey . "labelSelector") }}{{ $_ := set . "labelSelector" (dict "matchLabels" (default $labels $.spread)) }}{{ end }}
 {{- end }}
 {{- include "ursa.keepLabels" (list $labels $pod.metadata.labels) }}
+{{- range $key, $value := $pod.metadata.annotations }}{{ if not (kindIs "string" $value) }}{{ $_ := set $pod.metadata.annotations $key (toJson $value) }}{{ end }}{{ end }}
 {{- toYaml $pod }}
 {{- end -}}
 
@@ -72,6 +73,7 @@
 {{- with $own.nodePort }}{{ $_ := set (last $spec.ports) "nodePort" . }}{{ end }}
 {{- with $own.spec }}{{ include "ursa.merge" (list $spec .) }}{{ end }}
 {{- include "ursa.keepLabels" (list $labels $metadata.labels) }}
+{{- range $key, $value := $metadata.annotations }}{{ if not (kindIs "string" $value) }}{{ $_ := set $metadata.annotations $key (toJson $value) }}{{ end }}{{ end }}
 {{- toYaml (dict "apiVersion" "v1" "kind" "Service" "metadata" $metadata "spec" $spec) }}
 {{- end -}}
 
