@@ -1,4 +1,4 @@
-//! What the commands for Kubernetes clusters share. They run the user's `kubectl` and `helm`, and keep no state of their own: each reads what
+//! Shared code of the commands for clusters. They run the user's `kubectl` and `helm`, and keep no state of their own: each reads what
 //! exists, and does what is missing. So a user can repeat them after an interruption.
 pub(crate) mod helm;
 pub(crate) mod kubectl;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{net::TcpListener, task::JoinSet, time::Instant};
 
-/// What a webhook has got, and what it refuses.
+/// The messages that a webhook has received, and its rules for refusing messages.
 #[derive(Default)]
 struct State {
     documents: Vec<Value>,

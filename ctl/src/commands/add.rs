@@ -44,7 +44,7 @@ pub struct Add {
     pub place: InMesh,
 }
 
-/// What `add` does in one namespace.
+/// The plan of `ursactl add` for one namespace.
 struct Addition {
     cluster: Cluster,
     zone: String,

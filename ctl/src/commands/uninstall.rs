@@ -45,7 +45,7 @@ pub struct Uninstall {
     pub config: Option<PathBuf>,
 }
 
-/// What `uninstall` removes from one cluster.
+/// The plan of `ursactl uninstall` for one cluster.
 struct Removal {
     cluster: Cluster,
     /// The name of the cluster's zone. After an interruption it may be known although the release is gone.

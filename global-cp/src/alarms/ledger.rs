@@ -84,7 +84,7 @@ pub(super) struct Record {
     pub(super) escalations: Vec<Escalation>,
     /// Since when no call has shown whether the problem lasts.
     pub(super) quiet_since: Option<Timestamp>,
-    /// What the calls showed when the alarm ended.
+    /// The verdict on the calls when the alarm ended.
     pub(super) ending: Option<Assessment>,
 }
 

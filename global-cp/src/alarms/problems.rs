@@ -114,7 +114,7 @@ pub(super) struct Problem {
     pub(super) findings: BTreeMap<Subject, Description>,
     /// How bad the calls are.
     pub(super) harm: Option<Harm>,
-    /// What good calls are like. Only such calls resolve the alarm.
+    /// The failure rates and latencies before the alarm. It resolves only when the calls return to them.
     pub(super) baselines: Vec<Baseline>,
     /// Why it is not known whether the problem lasts.
     pub(super) doubt: Option<String>,
@@ -192,7 +192,7 @@ pub(super) struct Observation {
     pub(super) recovery: Arc<Recovery>,
 }
 
-/// What only one node of the global control plane knows about itself. Each node stores its report for the leader.
+/// The report of one node of the global control plane about itself. Each node stores its report for the leader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeReport {

@@ -45,7 +45,7 @@ pub struct Finding {
     pub subject: Subject,
 }
 
-/// What a finding is about. A field is empty if the finding is not confined to one value of it.
+/// The mesh, zone or resource that a finding is about. A field is empty if the finding is not confined to one value of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "FindingSubject")]

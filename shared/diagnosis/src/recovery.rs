@@ -93,7 +93,7 @@ impl Baseline {
     }
 }
 
-/// What the zones know about the calls of the last minute, and about the alarms that have ended.
+/// The zones' reports on the calls of the last minute, and on the alarms that have ended.
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
     findings: Vec<Window>,

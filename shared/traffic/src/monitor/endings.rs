@@ -1,4 +1,4 @@
-//! What becomes of an alarm whose calls do not recover: its callers stop, the process restarts, or a user accepts the calls.
+//! Follows an alarm whose calls do not recover: its callers stop, the process restarts, or a user accepts the calls.
 //!
 //! Invariant: an alarm about failed or denied calls ends only by good calls, by a user, or after [`UNKNOWN_SECONDS`] without a call.
 use std::collections::{BTreeMap, HashMap, HashSet};

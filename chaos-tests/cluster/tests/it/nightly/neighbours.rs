@@ -42,7 +42,7 @@ async fn expect_counted(cluster: &Cluster, mesh: &Mesh<'_>, from: &str, to: &str
 }
 
 #[tokio::test]
-#[ignore = "needs a cluster: make test-kubernetes"]
+#[ignore = "needs a cluster: make test-neighbours"]
 async fn traefik_needs_only_a_sidecar_and_a_permission() {
     let cluster = Cluster::shared().await;
     let mesh = cluster.mesh("traefik").await;
@@ -67,7 +67,7 @@ async fn traefik_needs_only_a_sidecar_and_a_permission() {
 }
 
 #[tokio::test]
-#[ignore = "needs a cluster: make test-kubernetes"]
+#[ignore = "needs a cluster: make test-neighbours"]
 async fn prometheus_scrapes_each_pod_itself() {
     let cluster = Cluster::shared().await;
     let mesh = cluster.mesh("scrape").await;
@@ -98,7 +98,7 @@ mod disruptive {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs a cluster: make test-kubernetes"]
+    #[ignore = "needs a cluster: make test-neighbours"]
     async fn a_called_pod_and_every_server_outside_answer_without_the_zone() {
         let cluster = Cluster::exclusive().await;
         let shop = shop::secure_mesh(&cluster, "outage").await.namespace("outage").await;

@@ -1,4 +1,4 @@
-//! What a team sees: the status of its policies, and the names of its workloads.
+//! Tests the status of a team's policies, and the names of its workloads in reports.
 use serde_json::Value;
 use ursa_test_kit::cluster::{Cluster, Command, Namespace};
 
