@@ -3,13 +3,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ursa_runtime::tasks::{StopReason, Tasks};
+use ursa_runtime::tasks::{OnExit, StopReason, Tasks};
 use ursa_test_kit::wait;
 
 use super::group::Group;
 use super::hooked::{Doing, Hooked};
 use super::{value, write};
-use crate::disk::RealDisk;
+use crate::disk::{RealDisk, SimDisk};
 use crate::log::Vote;
 use crate::raft::answers;
 use crate::snapshot::RaftSnapshot;
@@ -37,6 +37,26 @@ async fn a_core_that_panics_stops_the_node_though_nobody_calls() {
     group.node(leader).kill().await;
     let other = group.leader_other_than(leader).await;
     write(group.store(other), "a", 3).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_store_names_the_cause_before_its_watches_close() {
+    for seed in 0..50 {
+        let (disk, tasks) = (Arc::new(SimDisk::new(seed)), Tasks::new());
+        let store = Store::open(StoreConfig::new("/node", 1), disk, &tasks).await.unwrap();
+        for mut views in [store.subscribe(), store.subscribe_to(&[])] {
+            tasks.spawn(
+                "watcher",
+                OnExit::Shutdown,
+                |_| async move { while views.changed().await.is_ok() {} },
+            );
+        }
+        let raft = &store.inner().raft;
+        raft.external_request(|_| panic!("a defect, made by a test")).await.unwrap();
+        let reason = wait::until("the node stops", async || tasks.stop_reason()).await;
+        assert!(matches!(&reason, StopReason::Failed { task, .. } if task == "store"), "{reason}");
+        wait::until("the watch closes", async || store.subscribe().has_changed().err()).await;
+    }
 }
 
 /// A snapshot is still installed if the leader's call times out or disconnects while the snapshot is queued in the core.
