@@ -62,7 +62,7 @@ records! {
         "the workload's new instances load each service at its first call"
         "wait: the zone deletes the record 30 days after its last change";
     Drain            "ursa-zone-drain-"      true   true    true
-        "the drain stands still, and a zone that starts again may not follow it"
+        "the drain stands still, and a zone that never read it avoids the zone that it names"
         "replace it with `ursactl zone undrain ZONE --now --force`, or the same with `drain`";
     ForgottenProxy   "ursa-forgotten-proxy-" false  false   true  "" "";
     GatewayListeners "gateway-listeners-"    false  true    true

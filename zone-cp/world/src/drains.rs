@@ -8,11 +8,12 @@ use ursa_state::{
     records::{self, StoredRecord},
 };
 
-/// The zones that are drained in part or fully.
+/// The current step of each stored drain or undrain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Drains {
     shifts: BTreeMap<String, Shift>,
     /// An error message for each stored drain that cannot be parsed. Such a drain stays at the last step that this process has read.
+    /// Without such a step, its zone counts as drained: it then gets only the calls that no other zone can take.
     pub problems: Vec<String>,
 }
 
@@ -22,15 +23,14 @@ impl Drains {
         let mut next = Self::default();
         for stored in Shift::KIND.list(view) {
             let Some(zone) = records::drained_zone(stored) else { continue };
-            match Shift::parse(stored) {
-                Ok(shift) if shift.percent > 0 => drop(next.shifts.insert(zone.to_owned(), shift)),
-                Ok(_) => {}
-                Err(why) => {
-                    next.shifts
-                        .extend(self.shifts.get(zone).map(|last| (zone.to_owned(), last.clone())));
-                    next.problems.push(why.explained());
-                }
-            }
+            let shift = Shift::parse(stored).unwrap_or_else(|why| {
+                next.problems.push(why.explained());
+                self.shifts.get(zone).cloned().unwrap_or_else(|| Shift {
+                    percent: DRAINED,
+                    ..Shift::default()
+                })
+            });
+            next.shifts.insert(zone.to_owned(), shift);
         }
         if next == **self { self.clone() } else { Arc::new(next) }
     }
@@ -59,9 +59,10 @@ mod tests {
         let mut drains = Arc::<Drains>::default();
         let (half, newer) = (r#"{"percent":50}"#, r#"{"percent":99.5}"#);
         for (texts, percents, problems) in [
-            ([half, newer], [50, 0], 1),
+            ([half, newer], [50, 100], 1),
             ([newer, half], [50, 50], 1),
             (["{}", half], [0, 50], 0),
+            ([newer, half], [0, 50], 1),
         ] {
             let put = |(zone, text)| records::put(Site::Global, &Shift::KIND.named(zone), text).map(Op::Put);
             let ops = ["east", "west"].into_iter().zip(texts).filter_map(put).collect();

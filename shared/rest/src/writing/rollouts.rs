@@ -30,7 +30,8 @@ const FIND: &str = "Could not find the rollout";
 const ATTEMPTS: u128 = 3;
 /// How the stored status refers to the user of an action. Everyone may read it, but only administrators may see who made a change. So the
 /// name appears only in responses to that user and to administrators.
-const SOMEBODY: &str = ": a user ";
+/// This placeholder is stored data, so it never changes.
+const SOMEBODY: &str = "a user";
 
 pub(super) fn routes(api: &Api) -> Vec<Route> {
     routes! { [tag: "Changes", condition: "The role must allow all changes of the rollout."]
@@ -141,7 +142,7 @@ async fn progress(call: Call) -> Answer<Progress> {
 
 /// Puts the user's name into the stored message about that user's action.
 fn with_name(message: &str, user: &str) -> String {
-    message.replacen(SOMEBODY, &format!(": {user} "), 1)
+    message.replacen(&format!(": {SOMEBODY} "), &format!(": {user} "), 1)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -180,7 +181,7 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
         let status: RolloutStatus = stored.status().unwrap_or_default();
         return Ok(Err(format!("rollout {} has ended: {}", stored.name(), status.message)));
     };
-    let why = |did: &str| format!("a user {did} it");
+    let why = |did: &str| format!("{SOMEBODY} {did} it");
     let step = match action {
         Action::Pause if rollout.status.phase == Phase::Paused => Err(format!("rollout {} is paused already", stored.name())),
         Action::Resume if rollout.status.phase == Phase::Running => Err(format!("rollout {} is not paused", stored.name())),
