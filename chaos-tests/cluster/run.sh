@@ -46,11 +46,11 @@ run() {
 read -ra words <<<"${TEST:-}"
 skip=(--skip installation::)
 [[ ${TEST:-} == *nightly* ]] || skip+=(--skip nightly::)
-if [ -z "${STOP_API:-}" ]; then
-  echo "SKIPPED the test that freezes the API server: STOP_API is not set"
-  skip+=(--skip api_server_is_frozen)
-fi
 names=$("$program" --list --format terse "${skip[@]}" "${words[@]}" | sed -n 's/: test$//p')
+if [[ -z ${STOP_API:-} && $names == *api_server_is_frozen* ]]; then
+  echo "SKIPPED the test that freezes the API server: STOP_API is not set"
+  names=$(sed /api_server_is_frozen/d <<<"$names")
+fi
 [ "$names" ] || { echo "run.sh: no test matches TEST=${TEST:-}: \`$program --list\` names them" >&2; exit 1; }
 mapfile -t together < <(grep -v disruptive:: <<<"$names")
 mapfile -t alone < <(grep disruptive:: <<<"$names")

@@ -53,7 +53,7 @@ async fn seconds(bin: &Path, data: &Path, documents: &[Value]) -> anyhow::Result
             .with_context(|| format!("cannot run {}", program.display()))?;
         fastest = fastest.min(began.elapsed().as_secs_f64());
         anyhow::ensure!(
-            run.status.success(),
+            run.status.success() && !output.join("by-hand").exists(),
             "see the report in {}: {}",
             output.display(),
             String::from_utf8_lossy(&run.stderr)

@@ -10,7 +10,7 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use super::{Background, NEW_CONNECTIONS, back_up, command, marker, roots, until, ursactl};
 
 const TIMEOUTS: &str = "/meshes/default/meshtimeouts";
-const ALLOWED: [Allowed; 2] = [
+const ALLOWED: [Allowed; 4] = [
     Allowed {
         process: "zone-west",
         text: "proxy refused",
@@ -20,6 +20,16 @@ const ALLOWED: [Allowed; 2] = [
         process: "zone-west",
         text: "has no dataplane token signing key",
         reason: "a sidecar came before the zone had its keys again",
+    },
+    Allowed {
+        process: "backend-west",
+        text: "has no dataplane token signing key",
+        reason: "the sidecar logs the same refusal",
+    },
+    Allowed {
+        process: "zone-ingress-west",
+        text: "has no dataplane token signing key",
+        reason: "the ingress logs the same refusal",
     },
 ];
 
