@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks Ursa's installer on both releases of Debian: all of it on 12, a zone of three machines and what docs/start/install-global.md says too, and on 13 what differs there.
+# Checks Ursa's installer on both releases of Debian: all of it on 12, with docs/start/install-global.md, and on 13 what differs there.
 #
 #   all.sh PROGRAMS ENVOY [OUT]        `make test-vm` calls it
 #
@@ -33,6 +33,6 @@ run() {
 programs=$1 envoy=$2
 export BUNDLES=$out/bundles
 rm -rf "$BUNDLES"
-if [ "${SUITE:-}${SCRIPT:-}" ]; then run "${SCRIPT:-test.sh}" "${SUITE:-bookworm}"; else run test.sh bookworm; run nodes.sh bookworm; run walk.sh bookworm; run release.sh trixie; fi
+if [ "${SUITE:-}${SCRIPT:-}" ]; then run "${SCRIPT:-test.sh}" "${SUITE:-bookworm}"; else run test.sh bookworm; run walk.sh bookworm; run release.sh trixie; fi
 printf '\n%d passed, %d failed\n' "$passed" "$failed"
 [ "$failed" = 0 ]

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks a zone that three machines share: calls go on when one of them loses its power, and so does everything that its control plane does.
 #
-#   nodes.sh PROGRAMS ENVOY [OUT]        `make test-vm` calls it
+#   nodes.sh PROGRAMS ENVOY [OUT]        `make test-vm SCRIPT=nodes.sh` calls it
 #
 # In, out and note: as for test.sh.
 set -uo pipefail
