@@ -1,6 +1,6 @@
 # The nightly run, and the Rust tests that `make test` leaves out.
 
-nightly: ## test: run the long tests that are not green, and record their results; many hours | ONLY="chaos clusters" names targets or parts of .ci/nightly-targets.txt; AGAIN=1 repeats green ones
+nightly: ## test: run the long tests that are not green, and record their results; many hours | ONLY="chaos clusters" names targets or parts of .ci/nightly-targets.txt; AGAIN=1 repeats green ones; PROGRAMS=folder OLD=folder
 	@exec .ci/nightly $(if $(filter-out 0,$(AGAIN)),again,run) $(ONLY) $(PART)
 
 nightly-check: ## test: say which results of make nightly are green; a release needs all
