@@ -96,8 +96,9 @@ impl Tester {
                 let mut findings = tester.findings(&["failed"]).await?;
                 // The random policies make calls fail, so alarms are right.
                 findings.retain(|finding| !finding.starts_with("calls"));
-                // The mode Permissive in a hidden zone is a fault that `check` must report.
-                findings.retain(|finding| !(finding.starts_with("plain-text") && tester.model.has_permissive_policy()));
+                // The mode Permissive in a hidden zone is a fault that `check` must report. If only the zone has the policy, the zone reports it.
+                let is_plain_text = |finding: &str| finding.trim_start_matches("zone-checks/").starts_with("plain-text");
+                findings.retain(|finding| !(is_plain_text(finding) && tester.model.has_permissive_policy()));
                 Ok((!findings.is_empty()).then(|| findings.join("; ")))
             };
             self.insist(Judge::Check, "`ursactl check`", &Patience::new(), failures).await?;

@@ -181,7 +181,14 @@ async fn expect_ends(mesh: &Mesh, expected: &[(String, &str, String)]) {
             // first byte, which Ursa detects as a failure.
             let is_seen = *phase == "Paused" && status["phase"] == "TakenBack";
             let is_right = is_seen || status["phase"] == *phase && status["message"].as_str().unwrap().contains(words);
-            (!is_right).then(|| format!("{name} is not {phase} with {words:?}: {status}"))
+            (!is_right).then(|| {
+                let cells = mesh
+                    .cells
+                    .iter()
+                    .filter(|cell| *name == format!("{}-{}", cell.service, cell.column.name));
+                let failures = Vec::from_iter(cells.flat_map(Cell::outcomes).filter_map(|outcome| outcome.failure).take(20));
+                format!("{name} is not {phase} with {words:?}: {status}. Its callers' first failures: {failures:?}")
+            })
         };
         expected.iter().filter_map(problem).collect()
     })
