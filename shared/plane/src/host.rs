@@ -237,6 +237,7 @@ impl Host {
             serve_diagnostics(diagnostics_address, router, &tasks).await?;
 
             let Opened { tls, store, timing, peers } = open_store(&config, cluster.as_ref(), &phases.back).await?;
+            store.hold_watches(&tasks);
             tls.keep_fresh(&tasks);
             let (events, kept) = events::keep(&events::Parts {
                 store: &store,

@@ -30,7 +30,7 @@ use tokio::sync::{Notify, watch};
 use ursa_runtime::CancellationToken;
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::{self, Deadline};
-use ursa_runtime::tasks::{OnExit, Tasks};
+use ursa_runtime::tasks::Tasks;
 use ursa_state::{Command, HistoryId, Revision, View};
 
 use crate::backup;
@@ -294,7 +294,6 @@ impl Store {
             } = stored;
             let (views, applied, level) = (machine.subscribe(), machine.applied(), machine.level());
             let (watchers, size) = (machine.watchers(), machine.size());
-            let held_watches = machine.hold_watches();
             let (refused, snapshot_requests) = (log.refused(), machine.snapshot_requests());
             let peers = identity.map(|identity| cluster::peers(&config, identity, &folder, known, &log, &machine));
             let (leader, contact) = match &peers {
@@ -338,10 +337,6 @@ impl Store {
                     barriers: Mutex::default(),
                 }),
             };
-            let closing = store.inner.closing.clone();
-            tasks.spawn("store-watches", OnExit::Ignore, |cancel| {
-                crate::background::until(cancel, closing, held_watches)
-            });
             match &store.inner.peers {
                 None => {
                     store.form_alone().await?;

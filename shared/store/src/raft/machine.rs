@@ -15,7 +15,6 @@ use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMe
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 use ursa_runtime::error::Chain;
-use ursa_runtime::lease::Deadline;
 use ursa_runtime::{Backoff, CancellationToken};
 use ursa_state::{Command, State, View};
 
@@ -37,8 +36,6 @@ const BATCH: usize = 256;
 /// Minimum and maximum backoff before a snapshot write is retried on a full disk. This must poll, because file systems send no event when
 /// space becomes free.
 const NO_SPACE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
-/// How long the watches of a failed store may stay open. A task that sees one close stops the process, and the store must name the cause first.
-const WATCH_GRACE: Duration = Duration::from_secs(5);
 
 /// Ursa's implementation of openraft's state machine. It applies committed log entries to the state.
 pub(crate) struct Machine {
@@ -97,8 +94,8 @@ impl Machine {
             applied: None,
             members: StoredMembershipOf::<TypeConfig>::default(),
             snapshots,
+            watchers: Arc::new(Watchers::new(views.clone())),
             views,
-            watchers: Arc::default(),
             size: Arc::default(),
             seen: watch::Sender::new(None),
             disk,
@@ -120,19 +117,9 @@ impl Machine {
         self.views.subscribe()
     }
 
-    /// Returns the subscribers that want only some changes. Their watches close after this state machine is dropped.
+    /// Returns the subscribers that want only some changes. Their watches close with this state machine, unless they are held.
     pub(crate) fn watchers(&self) -> Weak<Watchers> {
         Arc::downgrade(&self.watchers)
-    }
-
-    /// Returns a future that keeps the watches of views open until it is dropped, or until [`WATCH_GRACE`] after this state machine ends.
-    pub(crate) fn hold_watches(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (senders, mut level) = ((self.views.clone(), self.watchers.clone()), self.level());
-        async move {
-            while level.changed().await.is_ok() {}
-            Deadline::after(WATCH_GRACE).passed().await;
-            drop(senders);
-        }
     }
 
     /// Returns the size of the published view.

@@ -1,24 +1,41 @@
 //! Wakes a subscriber only for the changes that it cares about.
 //!
 //! A control plane has a dozen tasks that follow a few resources each. Waking them all costs more than applying a write.
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use ursa_model::Kind;
+use ursa_runtime::lease::Deadline;
+use ursa_runtime::tasks::{OnExit, Tasks};
 use ursa_state::{Revision, View};
 
 use super::Store;
+
+/// How long [`Store::hold_watches`] keeps the watches of a failed store open, if nothing stops the process.
+const GRACE: Duration = Duration::from_secs(5);
 
 /// Decides whether a view has news for a subscriber that has seen the given revision.
 type Filter = Box<dyn Fn(&View, Revision) -> bool + Send>;
 
 /// The subscribers that want only some changes.
-#[derive(Default)]
-pub(crate) struct Watchers(Mutex<Vec<(Filter, watch::Sender<View>)>>);
+pub(crate) struct Watchers {
+    filtered: Mutex<Vec<(Filter, watch::Sender<View>)>>,
+    /// Keeps the watch of all changes open as long as the filtered ones.
+    _unfiltered: watch::Sender<View>,
+}
 
 impl Watchers {
+    pub(crate) fn new(unfiltered: watch::Sender<View>) -> Self {
+        Self {
+            filtered: Mutex::default(),
+            _unfiltered: unfiltered,
+        }
+    }
+
     /// Gives every subscriber the view, and wakes those for which it has news.
     pub(crate) fn publish(&self, view: &View) {
-        self.0.lock().retain(|(has_news, sender)| {
+        self.filtered.lock().retain(|(has_news, sender)| {
             sender.send_if_modified(|known| {
                 let before = std::mem::replace(known, view.clone());
                 before.history_id() != view.history_id() || has_news(view, before.revision())
@@ -29,6 +46,22 @@ impl Watchers {
 }
 
 impl Store {
+    /// Keeps the watches of views open after a failure of the store, until `tasks` are cancelled. A task that sees its watch close ends, and
+    /// the process would otherwise blame that task.
+    pub fn hold_watches(&self, tasks: &Tasks) {
+        let (watchers, mut level) = (self.inner.watchers.upgrade(), self.inner.level.clone());
+        let hold = async move {
+            // This watch closes with the state machine.
+            while level.changed().await.is_ok() {}
+            Deadline::after(GRACE).passed().await;
+            drop(watchers);
+        };
+        let closing = self.inner.closing.clone();
+        tasks.spawn("store-watches", OnExit::Ignore, |cancel| {
+            crate::background::until(cancel, closing, hold)
+        });
+    }
+
     /// Like [`Store::subscribe`], but the watch reports a change only if `has_news` says so for the new view and the revision before it.
     /// The watch always holds the newest view. `has_news` runs for every write, so it must be quick and must not call the store.
     pub fn subscribe_if(&self, has_news: impl Fn(&View, Revision) -> bool + Send + 'static) -> watch::Receiver<View> {
@@ -37,7 +70,7 @@ impl Store {
             return self.subscribe();
         };
         // Read the view under the lock, so that no later one is published unseen.
-        let mut all = watchers.0.lock();
+        let mut all = watchers.filtered.lock();
         let (sender, views) = watch::channel(self.view());
         all.retain(|(_, sender)| !sender.is_closed());
         all.push((Box::new(has_news), sender));

@@ -44,6 +44,7 @@ async fn a_failed_store_names_the_cause_before_its_watches_close() {
     for seed in 0..50 {
         let (disk, tasks) = (Arc::new(SimDisk::new(seed)), Tasks::new());
         let store = Store::open(StoreConfig::new("/node", 1), disk, &tasks).await.unwrap();
+        store.hold_watches(&tasks);
         for mut views in [store.subscribe(), store.subscribe_to(&[])] {
             tasks.spawn(
                 "watcher",
