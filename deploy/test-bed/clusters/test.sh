@@ -11,7 +11,7 @@
 #        LONG=1 adds the faults under writes to the check global, and lets cni start 20 Pods at once instead of 8.
 # Out:   a line for each check; last line `N passed, N failed`. Exit 0 if nothing failed.
 # Note:  it starts the clusters that the checks need. Those that ran before go on, the others are taken down again. KEEP=1 leaves them, and what was
-#        installed. A later run of the check zone installs anew only if the programs or the charts have changed.
+#        installed. A later run of the check zone installs anew only if the programs or the charts have changed. If CI is set, it refuses a running cluster.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 [ $# -ge 2 ] || usage
@@ -40,7 +40,11 @@ done
 mapfile -t clusters < <(printf '%s\n' "${clusters[@]}" | sort -u)
 for n in "${clusters[@]}"; do
   cluster "$n"
-  node_pid >/dev/null || started+=("$n")
+  if ! node_pid >/dev/null; then
+    started+=("$n")
+  elif [ "${CI:-}" ]; then
+    die "cluster $n runs already, and CI needs an empty one: end it with $HERE/down.sh $n"
+  fi
 done
 finish() {
   local job jobs patience=60
