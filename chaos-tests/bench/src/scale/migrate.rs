@@ -38,6 +38,8 @@ async fn seconds(bin: &Path, data: &Path, documents: &[Value]) -> anyhow::Result
         &input,
         Vec::from_iter([&mesh].into_iter().chain(documents).map(Value::to_string)).join("\n---\n"),
     )?;
+    // Only an export lists all services. For other files, a permission that others overrule rightly needs work by hand.
+    let is_export = documents.iter().any(|document| document.get("creationTime").is_some());
     let mut fastest = f64::INFINITY;
     for _ in 0..ROUNDS {
         let (began, mut command) = (Instant::now(), tokio::process::Command::new(&program));
@@ -53,7 +55,7 @@ async fn seconds(bin: &Path, data: &Path, documents: &[Value]) -> anyhow::Result
             .with_context(|| format!("cannot run {}", program.display()))?;
         fastest = fastest.min(began.elapsed().as_secs_f64());
         anyhow::ensure!(
-            run.status.success() && !output.join("by-hand").exists(),
+            run.status.success() && !(is_export && output.join("by-hand").exists()),
             "see the report in {}: {}",
             output.display(),
             String::from_utf8_lossy(&run.stderr)
