@@ -100,6 +100,14 @@ fn two_hundred_seeds_pass() {
     assert!(few.is_empty(), "too few, and more than how many there should be: {few:?}");
 }
 
+/// In this seed, a node's disk begins to refuse writes while its store closes.
+#[test]
+fn a_store_closes_although_its_disk_begins_to_refuse() {
+    let report = batch(283..284, 12, 1).one(283);
+    assert!(report.is_good(), "{}", failure(&report, 12));
+    assert!(report.done.effects.refused_writes > 0, "the seed no longer has this fault");
+}
+
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let seeds = 1001..1009;

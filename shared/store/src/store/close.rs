@@ -26,10 +26,13 @@ impl Store {
             }
             *closed = true;
             let mut core = std::pin::pin!(self.inner.raft.shutdown());
-            let refused = self.inner.refused.borrow().is_some();
-            let ended = match refused {
-                false => core.await,
-                true => match lease::within(CORE_ENDS, &mut core).await {
+            // The disk may also begin to refuse writes while the core stops.
+            let mut refused = self.inner.refused.clone();
+            let refuses = async { refused.wait_for(Option::is_some).await.is_ok() };
+            let ended = tokio::select! {
+                biased;
+                ended = &mut core => ended,
+                true = refuses => match lease::within(CORE_ENDS, &mut core).await {
                     Ok(ended) => ended,
                     Err(_) => {
                         // The core is waiting for the log, which is waiting for the disk. Close the log to release the core.
