@@ -108,6 +108,14 @@ fn a_store_closes_although_its_disk_begins_to_refuse() {
     assert!(report.done.effects.refused_writes > 0, "the seed no longer has this fault");
 }
 
+/// In this seed, an isolated leader begins a transfer, is replaced, and leads again before the transfer times out.
+#[test]
+fn a_failed_transfer_does_not_end_a_later_term() {
+    let report = batch(2637..2638, 12, 1).one(2637);
+    assert!(report.is_good(), "{}", failure(&report, 12));
+    assert!(report.done.returned > 0, "the seed no longer has this fault");
+}
+
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let seeds = 1001..1009;

@@ -270,7 +270,7 @@ impl Store {
             let me = self.inner.config.node_id;
             let mut leads = self.leader();
             let try_for = self.timings().election_min;
-            let mut tried = Vec::new();
+            let (mut tried, mut begun_in) = (Vec::new(), self.term());
             loop {
                 let leader = *leads.borrow_and_update();
                 if leader != Some(me) {
@@ -286,7 +286,7 @@ impl Store {
                     // Give up if no majority responds, for example when all nodes are stopped at once. The group cannot accept writes then
                     // anyway, so a transfer would not help any write.
                     if !self.majority_answers(deadline).await {
-                        self.mute_until_replaced();
+                        self.mute_until_replaced(begun_in);
                         return Err(Error::Unavailable(
                             "too few other members answer for one to take over the lead".to_owned(),
                         ));
@@ -298,12 +298,13 @@ impl Store {
                 let begun = self.inner.raft.trigger().transfer_leader(next).await;
                 begun.map_err(|fatal| Error::Stopped(self.died(&fatal)))?;
                 tried.push(next);
+                begun_in = self.term();
                 let other = leads.wait_for(|now| now.is_some_and(|now| now != me));
                 let _ = lease::within(try_for.min(deadline.remaining()), other).await;
                 if deadline.has_passed() && self.is_leader() {
                     // The transfer timed out, but the Raft core accepts no more writes once a transfer has started. So stop sending this
                     // leader's Raft messages, to make the other members elect a new leader.
-                    self.mute_until_replaced();
+                    self.mute_until_replaced(begun_in);
                     return Err(Error::Unavailable("no other member took over the lead in time".to_owned()));
                 }
             }
@@ -326,8 +327,13 @@ impl Store {
         (answers + 1) * 2 > voters.len()
     }
 
-    fn mute_until_replaced(&self) {
-        if let Some(peers) = &self.inner.peers {
+    fn term(&self) -> u64 {
+        self.inner.raft.metrics().borrow_watched().current_term
+    }
+
+    /// Mutes the leader whose transfer began in `term`. If this node has been elected again since, it accepts writes and stays the leader.
+    fn mute_until_replaced(&self, term: u64) {
+        if let Some(peers) = self.inner.peers.as_ref().filter(|_| self.term() == term) {
             peers.shared.replaced.store(true, std::sync::atomic::Ordering::Release);
         }
     }
