@@ -78,11 +78,14 @@ impl<'a> Connections<'a> {
     pub fn added<'b>(&self, shown: Cow<'b, Resource>) -> Cow<'b, Resource> {
         let Some(count) = self.count(&shown) else { return shown };
         let mut shown = shown.into_owned();
-        let status = shown.status.get_or_insert_with(|| json!({"tls": {}})).as_object_mut();
-        let counts = status.map(|status| status.entry("dataplaneProxies").or_insert_with(|| json!({})));
+        let mut status = shown.status_value().unwrap_or_else(|| json!({"tls": {}}));
+        let counts = status
+            .as_object_mut()
+            .map(|status| status.entry("dataplaneProxies").or_insert_with(|| json!({})));
         if let Some(Value::Object(counts)) = counts {
             counts.insert("connected".to_owned(), count.into());
         }
+        shown.status = Some(status.into());
         Cow::Owned(shown)
     }
 }

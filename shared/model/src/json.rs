@@ -1,4 +1,4 @@
-//! The in-memory form of a resource's spec: immutable JSON, kept as text if a tree would be much larger.
+//! The in-memory form of a resource's spec and status: immutable JSON, kept as text if a tree would be much larger.
 //!
 //! Each object of a [`Value`] is a B-tree whose nodes have room for eleven fields. So a Dataplane with five outbounds takes about ten times the memory
 //! of its text. Source: `alloc::collections::btree::node`, `CAPACITY`.

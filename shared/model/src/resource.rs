@@ -171,7 +171,7 @@ pub struct Resource {
     /// Canonical JSON of the kind's spec, always an object.
     pub spec: Json,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub status: Option<Value>,
+    pub status: Option<Json>,
     /// The owner. Deleting the owner also deletes this resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<ResourceKey>,
@@ -263,7 +263,12 @@ impl Resource {
 
     /// Parses the status into its type. Returns the default if the resource has no status.
     pub fn status<T: serde::de::DeserializeOwned + Default>(&self) -> Result<T, serde_json::Error> {
-        self.status.as_ref().map_or_else(|| Ok(T::default()), T::deserialize)
+        self.status.as_ref().map_or_else(|| Ok(T::default()), Json::read)
+    }
+
+    /// Returns a copy of the status as a tree.
+    pub fn status_value(&self) -> Option<Value> {
+        self.status.as_ref().map(Json::to_value)
     }
 
     /// Whether labels, spec and status are equal. Ignores versions and times.

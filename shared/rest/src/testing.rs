@@ -126,7 +126,7 @@ impl Memory {
             key: r.key.clone(),
             labels: r.labels.clone(),
             spec: r.spec.clone(),
-            status: r.status.clone(),
+            status: r.status_value(),
             owner: r.owner.clone(),
         });
         observed.apply(Timestamp(1), all);

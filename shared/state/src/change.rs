@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use ursa_model::{Labels, Resource, ResourceKey, Timestamp};
 
 use crate::tagged::tag_first;
@@ -253,11 +253,11 @@ impl Change {
             return false;
         };
         let [old_labels, labels] = [before, after].map(|one| one.labels.iter().filter(|(key, _)| !ursa_model::instances::is_label(key)));
-        let [old_status, status] = [before, after].map(|one| {
-            let fields = one.status.iter().filter_map(|status| status.as_object()).flatten();
-            fields.filter(|(key, _)| *key != "dataplaneProxies")
-        });
-        before.created == after.created && before.spec == after.spec && old_labels.eq(labels) && old_status.eq(status)
+        let status = |one: &Resource| {
+            let fields: Map<String, Value> = one.status().unwrap_or_default();
+            fields.into_iter().filter(|(key, _)| key != "dataplaneProxies")
+        };
+        before.created == after.created && before.spec == after.spec && old_labels.eq(labels) && status(before).eq(status(after))
     }
 }
 
@@ -336,10 +336,10 @@ mod tests {
     #[test]
     fn only_the_list_and_the_counts_of_instances_are_of_instances() {
         let key = ResourceKey::new(Kind::MeshService, "default", "web").unwrap();
-        let is_of_instances = |label: &str, spec: serde_json::Value, status| {
+        let is_of_instances = |label: &str, spec: Value, status: Value| {
             let before = Resource::unstored(key.clone(), Labels::new(), json!({}));
             let mut after = Resource::unstored(key.clone(), Labels::from([(label.to_owned(), "abc".to_owned())]), spec);
-            after.status = Some(status);
+            after.status = Some(status.into());
             Change {
                 key: key.clone(),
                 before: Some(before.into()),

@@ -154,7 +154,7 @@ impl ObservedView {
                 spec,
                 status,
                 owner,
-            } => self.put(at, key, labels, (spec, status), owner),
+            } => self.put(at, key, labels, (spec, status.map(Json::from)), owner),
         }
     }
 
@@ -164,7 +164,7 @@ impl ObservedView {
         at: Timestamp,
         key: ResourceKey,
         labels: Labels,
-        (spec, status): (Json, Option<Value>),
+        (spec, status): (Json, Option<Json>),
         owner: Option<ResourceKey>,
     ) -> bool {
         let old = self.objects.get(&key);

@@ -202,7 +202,7 @@ impl State {
         let old = self.view.get(&put.key).cloned();
         let key = old.as_ref().map_or(&put.key, |old| &old.key).clone();
         let spec = Json::from(&put.spec);
-        let status = put.status.clone().or_else(|| old.as_ref().and_then(|o| o.status.clone()));
+        let status = put.status.as_ref().map(Json::from).or_else(|| old.as_ref()?.status.clone());
         if let Some(old) = &old
             && old.spec == spec
             && old.labels == put.labels

@@ -1,22 +1,27 @@
 //! Estimates the size of a resource in bytes, which is about the length of its JSON. The limits on stored data and on history use this size. The
 //! result must be the same on every machine and in every version, because `apply` uses it to decide what to pack.
 
-use serde_json::Value;
-use ursa_model::{Labels, Resource, ResourceKey, json::length};
+use ursa_model::{Json, Labels, Resource, ResourceKey, json::length};
 
-/// The size of a resource with these parts, in bytes.
-pub fn parts(key: &ResourceKey, labels: &Labels, spec: &Value, status: Option<&Value>) -> u64 {
-    without_spec(key, labels, status) + length(spec)
-}
-
-fn without_spec(key: &ResourceKey, labels: &Labels, status: Option<&Value>) -> u64 {
-    let labels: usize = labels.iter().map(|(name, value)| name.len() + value.len()).sum();
-    (key.mesh().len() + key.name().len() + labels) as u64 + status.map_or(0, length)
-}
+use crate::Put;
 
 /// The size of a resource, in bytes.
 pub fn of(resource: &Resource) -> u64 {
-    without_spec(&resource.key, &resource.labels, resource.status.as_ref()) + resource.spec.length()
+    names(&resource.key, &resource.labels) + resource.spec.length() + status(resource)
+}
+
+/// The size of a resource after this put, in bytes. A put without a status keeps the stored one.
+pub fn after(put: &Put, stored: Option<&Resource>) -> u64 {
+    names(&put.key, &put.labels) + length(&put.spec) + put.status.as_ref().map_or_else(|| stored.map_or(0, status), length)
+}
+
+fn names(key: &ResourceKey, labels: &Labels) -> u64 {
+    let labels: usize = labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+    (key.mesh().len() + key.name().len() + labels) as u64
+}
+
+fn status(resource: &Resource) -> u64 {
+    resource.status.as_ref().map_or(0, Json::length)
 }
 
 #[cfg(test)]

@@ -237,7 +237,7 @@ pub(super) fn data(resource: &Resource) -> Value {
     }
     let mut data = json!({"spec": resource.spec});
     if let Some(status) = &resource.status {
-        data["status"] = status.clone();
+        data["status"] = status.to_value();
     }
     if has_mesh_field(kind) {
         data["mesh"] = resource.key.mesh().into();

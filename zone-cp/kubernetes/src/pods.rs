@@ -194,9 +194,7 @@ impl Cluster {
         changes.ops = gone.map(|resource| Op::delete(resource.key.clone())).collect();
         let differs = |put: &Put| {
             let stored = view.get(&put.key);
-            stored.is_none_or(|r| {
-                r.labels != put.labels || r.spec != put.spec || put.status.as_ref().is_some_and(|status| r.status.as_ref() != Some(status))
-            })
+            stored.is_none_or(|r| r.labels != put.labels || r.spec != put.spec || (put.status.is_some() && r.status_value() != put.status))
         };
         changes.ops.extend(wanted.into_iter().filter(differs).map(Op::Put));
         if namespace == place.namespace {

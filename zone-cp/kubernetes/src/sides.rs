@@ -104,7 +104,7 @@ pub(super) struct Sides {
 }
 
 fn content_of(resource: &Resource) -> u64 {
-    content(&resource.labels, &resource.spec.value(), resource.status.as_ref())
+    content(&resource.labels, &resource.spec.value(), resource.status_value().as_ref())
 }
 
 fn content_of_seen(seen: &ClusterResource) -> u64 {

@@ -91,7 +91,7 @@ fn a_relay_has_one_chain_for_each_of_100_hidden_zones_and_none_for_their_service
         let (mut spec, mut own) = (web.spec.to_value(), web.labels.clone());
         spec["state"] = json!(state);
         own.insert("ursa.io/instances".into(), "abcdef".into());
-        hub.put_raw(Kind::MeshService, MESH, web.name(), own, spec, web.status.clone());
+        hub.put_raw(Kind::MeshService, MESH, web.name(), own, spec, web.status_value());
         let next = hub.next_world(&first);
         built.with_endpoints_of(&next, next.mesh(MESH).unwrap()).is_some()
     });

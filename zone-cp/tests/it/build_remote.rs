@@ -24,7 +24,7 @@ pub fn add_labels(zone: &mut Zone, kind: Kind, name: &str, more: Labels) {
         .find(|resource| resource.key.kind() == kind && resource.name() == name);
     let stored = stored.unwrap().clone();
     let all = stored.labels.clone().into_iter().chain(more).collect();
-    zone.put_raw(kind, MESH, name, all, stored.spec.to_value(), stored.status.clone());
+    zone.put_raw(kind, MESH, name, all, stored.spec.to_value(), stored.status_value());
 }
 
 /// Stores the backend of another zone with these instance ids, and ingresses at these addresses.

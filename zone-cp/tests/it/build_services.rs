@@ -20,7 +20,7 @@ fn set_plain(zone: &mut Zone, addresses: &[&str]) {
     zone.world();
     let stored = zone.view().list(Kind::MeshService).find(|service| service.name() == "backend");
     let stored = stored.unwrap().clone();
-    let (mut labels, mut status) = (stored.labels.clone(), stored.status.clone().unwrap());
+    let (mut labels, mut status) = (stored.labels.clone(), stored.status_value().unwrap());
     labels.insert(labels::MANAGED_BY.into(), labels::K8S_CONTROLLER.into());
     let called = addresses.iter().map(|ip| json!({"ip": ip, "ports": {"8080": 9000}}));
     status["withoutSidecar"] = json!({"called": Value::from_iter(called)});

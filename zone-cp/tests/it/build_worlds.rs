@@ -169,7 +169,7 @@ proptest! {
         for service in available.mesh(MESH).into_iter().flat_map(|mesh| mesh.services.values()).map(|service| &service.resource) {
             let mut spec = service.spec.to_value();
             spec["state"] = "Unavailable".into();
-            zone.put_raw(Kind::MeshService, MESH, service.name(), service.labels.clone(), spec, service.status.clone());
+            zone.put_raw(Kind::MeshService, MESH, service.name(), service.labels.clone(), spec, service.status_value());
         }
         let built = |world: &World| content(&all_snapshots(world, &Encoder::default()));
         prop_assert_eq!(built(&available), built(&zone.world()));
@@ -377,7 +377,7 @@ fn a_change_concerns_those_that_read_it() {
             service.name(),
             service.labels.clone(),
             spec,
-            service.status.clone(),
+            service.status_value(),
         );
     }
     let before = pods.world();

@@ -156,7 +156,7 @@ pub fn mark(stored: &Resource, phase: Phase, run: Option<&str>, spec: Value) -> 
         key: stored.key.clone(),
         labels: phase.label(stored.labels.clone(), run),
         spec,
-        status: stored.status.clone(),
+        status: stored.status_value(),
         owner: stored.owner.clone(),
         expect: Expect::Version(stored.version),
     })
@@ -169,7 +169,7 @@ pub fn relabel(stored: &Resource, labels: Labels) -> Option<Op> {
             key: stored.key.clone(),
             labels,
             spec: stored.spec.to_value(),
-            status: stored.status.clone(),
+            status: stored.status_value(),
             owner: stored.owner.clone(),
             expect: Expect::Version(stored.version),
         })

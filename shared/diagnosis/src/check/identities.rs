@@ -9,7 +9,7 @@ pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
     let all = evidence.list(Kind::MeshIdentity);
     unready_identities(
         all.iter()
-            .map(|one| (Subject::of(one), one.status.as_ref().unwrap_or(&Value::Null))),
+            .map(|one| (Subject::of(one), one.status.as_deref().unwrap_or(&Value::Null))),
     )
 }
 

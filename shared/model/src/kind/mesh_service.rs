@@ -191,12 +191,15 @@ pub struct PlainEndpoint {
 impl WithoutSidecar {
     /// Reads the field from a MeshService's status. It is empty unless the service was generated from a Kubernetes Service.
     pub fn of(service: &Resource) -> Self {
-        let status = service
-            .status
-            .as_ref()
-            .filter(|_| service.label(MANAGED_BY) == Some(K8S_CONTROLLER));
-        let field = status.and_then(|status| status.get("withoutSidecar"));
-        field.and_then(|field| Self::deserialize(field).ok()).unwrap_or_default()
+        #[derive(Default, Deserialize)]
+        #[serde(default, rename_all = "camelCase")]
+        struct Status {
+            without_sidecar: WithoutSidecar,
+        }
+        if service.label(MANAGED_BY) != Some(K8S_CONTROLLER) {
+            return Self::default();
+        }
+        service.status::<Status>().unwrap_or_default().without_sidecar
     }
 
     pub fn is_empty(&self) -> bool {

@@ -325,7 +325,7 @@ mod tests {
     fn an_identity_says_why_it_issues_nothing() {
         let identity = |ready: &str, message: &str| {
             let mut identity = resource(Kind::MeshIdentity, "identity", json!({}));
-            identity.status = Some(json!({"conditions": [{"type": "Ready", "status": ready, "reason": "x", "message": message}]}));
+            identity.status = Some(json!({"conditions": [{"type": "Ready", "status": ready, "reason": "x", "message": message}]}).into());
             Some(identity)
         };
         let failed = || identity("False", "its CA has ended");

@@ -84,7 +84,7 @@ impl Serialize for Envelope<'_> {
                 }
                 map.serialize_entry("spec", &resource.spec)?;
                 match &resource.status {
-                    Some(status) => map.serialize_entry("status", &whole(status))?,
+                    Some(status) => map.serialize_entry("status", &whole(&status.value()))?,
                     None if descriptor.has_status => map.serialize_entry("status", &empty_status(resource.kind()))?,
                     None => {}
                 }

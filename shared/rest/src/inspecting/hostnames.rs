@@ -43,8 +43,9 @@ async fn get(kind: Kind, call: Call) -> Answer<Hostnames> {
 }
 
 fn in_zone(service: &Resource, zone: &str) -> Names {
-    let status = service.status.as_ref().and_then(|status| status["addresses"].as_array());
-    let hostnames = status.into_iter().flatten().filter_map(|address| address["hostname"].as_str());
+    let status = service.status_value().unwrap_or_default();
+    let addresses = status["addresses"].as_array().into_iter().flatten();
+    let hostnames = addresses.filter_map(|address| address["hostname"].as_str());
     hostnames.map(|name| (name.to_owned(), [zone.to_owned()].into())).collect()
 }
 

@@ -422,7 +422,7 @@ impl Api {
     pub(crate) fn with_status<'a>(&self, resource: &'a Resource) -> Cow<'a, Resource> {
         match self.backend.status(resource) {
             Some(status) => Cow::Owned(Resource {
-                status: Some(status),
+                status: Some(status.into()),
                 ..resource.clone()
             }),
             None => Cow::Borrowed(resource),

@@ -80,4 +80,10 @@ async fn a_service_says_how_many_of_its_proxies_are_connected() {
         global["services"]["internal"],
         json!({"offline": 2, "online": 1, "partiallyDegraded": 1, "total": 4})
     );
+    for service in server.memory.now().list(Kind::MeshService) {
+        assert!(
+            !service.status.as_ref().unwrap().has_tree(),
+            "a read must not leave a tree in memory"
+        );
+    }
 }

@@ -237,10 +237,12 @@ pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) ->
     }
     let condition = json!({"type": "Effective", "status": "False", "reason": "Warnings", "message": found.join("\n")});
     let mut shown = shown.into_owned();
-    let status = shown.status.get_or_insert_with(|| json!({})).as_object_mut();
-    if let Some(Value::Array(conditions)) = status.map(|status| status.entry("conditions").or_insert_with(|| json!([]))) {
+    let mut status = shown.status_value().unwrap_or_else(|| json!({}));
+    let fields = status.as_object_mut();
+    if let Some(Value::Array(conditions)) = fields.map(|fields| fields.entry("conditions").or_insert_with(|| json!([]))) {
         conditions.push(condition);
     }
+    shown.status = Some(status.into());
     Cow::Owned(shown)
 }
 

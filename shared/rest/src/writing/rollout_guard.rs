@@ -41,7 +41,7 @@ pub(crate) fn keep(catalog: &Catalog, key: ResourceKey) -> Op {
             key,
             labels: stored.labels.clone(),
             spec: stored.spec.to_value(),
-            status: stored.status.clone(),
+            status: stored.status_value(),
             owner: stored.owner.clone(),
             expect: Expect::Version(stored.version),
         }),

@@ -142,7 +142,7 @@ fn versions_count_and_status_stays_unless_given() {
     node.atomic(vec![put(k.clone(), 2, Expect::Version(1))]);
     let r = node.state.view().get(&k).unwrap();
     assert_eq!(
-        (r.version, r.status.clone(), r.create_revision < r.mod_revision),
+        (r.version, r.status_value(), r.create_revision < r.mod_revision),
         (2, Some(json!({"s": 1})), true)
     );
     let conflict = node.atomic(vec![put(k.clone(), 3, Expect::Version(1))]);

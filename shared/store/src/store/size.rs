@@ -66,9 +66,7 @@ fn growth(view: &View, set: &Changeset) -> u64 {
             .entry(op.key())
             .or_insert_with(|| (stored.map_or(0, |resource| weight::of(resource)), 0));
         if let Op::Put(put) = op {
-            // A put without a status keeps the resource's stored status.
-            let status = put.status.as_ref().or(stored.and_then(|resource| resource.status.as_ref()));
-            *after = weight::parts(&put.key, &put.labels, &put.spec, status).max(*after);
+            *after = weight::after(put, stored.map(AsRef::as_ref)).max(*after);
         }
     }
     let (before, after) = sizes.values().fold((0_u64, 0_u64), |sum, size| (sum.0 + size.0, sum.1 + size.1));

@@ -277,7 +277,7 @@ fn resolve_name_conflict(site: &Site, catalog: &Catalog, stored: &Resource, inco
 fn same(stored: &Resource, incoming: &Incoming, site: &Site) -> bool {
     let status = match site {
         Site::Zone => true,
-        Site::Global { .. } => incoming.status.is_none() || stored.status == incoming.status,
+        Site::Global { .. } => incoming.status.is_none() || stored.status_value() == incoming.status,
     };
     status && stored.spec == incoming.spec && stored.labels == incoming.labels
 }

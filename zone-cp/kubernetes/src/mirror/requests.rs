@@ -86,7 +86,7 @@ pub(super) async fn send(client: &Client, place: &Installation, write: Write) ->
     match answer {
         Ok(object) => Ok(Written::Done(Some(ObjectState {
             version: objects::version(&object),
-            content: content(&resource.labels, &resource.spec.value(), resource.status.as_ref()),
+            content: content(&resource.labels, &resource.spec.value(), resource.status_value().as_ref()),
             address: at,
         }))),
         Err(Error::Api(status)) if status.is_not_found() && held.is_some() => Ok(Written::Changed(None)),

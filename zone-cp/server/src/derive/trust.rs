@@ -196,7 +196,7 @@ fn status(identity: &Parsed<MeshIdentity>, outcome: &Outcome, unsigned: Option<&
         conditions: conditions(outcome, &identity.spec, unsigned),
     };
     let resource = &identity.resource;
-    let stored = resource.status.clone().and_then(|status| serde_json::from_value(status).ok());
+    let stored = resource.status_value().and_then(|status| serde_json::from_value(status).ok());
     if stored.as_ref() == Some(&wanted) {
         return None;
     }

@@ -139,7 +139,7 @@ impl Kit {
             key: resource.key.clone(),
             labels: resource.labels.clone(),
             spec: resource.spec.to_value(),
-            status: resource.status.clone(),
+            status: resource.status_value(),
             owner: resource.owner.clone(),
         };
         let encode = |extent: Extent| {

@@ -189,7 +189,7 @@ impl Zone {
             r.name(),
             r.labels.clone(),
             r.spec.to_value(),
-            r.status.clone(),
+            r.status_value(),
         );
     }
 

@@ -12,7 +12,7 @@ impl Directory {
     pub fn status(&self, resource: &Resource, destinations: &Destinations) -> Option<Value> {
         let address = self.address(&Kri::of(resource)?)?;
         // Include the empty objects, because Kuma's Go code writes nested structs even if they are empty.
-        let mut status = resource.status.clone().unwrap_or_else(|| match resource.kind() {
+        let mut status = resource.status_value().unwrap_or_else(|| match resource.kind() {
             Kind::MeshService => json!({"tls": {}, "dataplaneProxies": {}}),
             _ => json!({}),
         });
