@@ -3,7 +3,7 @@
 //! Most sidecars are simulated. Once they have joined, the [`real`] proxies start.
 mod real;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,8 +31,10 @@ const POLICIES: usize = 3;
 const JOIN: Duration = Duration::from_secs(300);
 /// Time limit for a change to settle.
 const CHANGE: Duration = Duration::from_secs(120);
-/// How long the idle control plane is measured.
-const IDLE: Duration = Duration::from_secs(10);
+/// A zone writes the xDS counters of its proxies for this long after their joins, so it is not idle yet.
+const AFTER_JOINS: Duration = Duration::from_secs(60);
+/// How long the idle control plane is measured. Some of its tasks run once a minute.
+const IDLE: Duration = Duration::from_secs(60);
 /// The maximum page size of the API.
 const PAGE: usize = 1000;
 /// Maximum number of distinct problems in the report.
@@ -188,6 +190,8 @@ impl<'a> Run<'a> {
             return Ok(false);
         }
         self.sidecars.settle(&self.zone_cp, CHANGE).await?;
+        let busy = self.zone_cp.idle(AFTER_JOINS).await? * 100.0;
+        self.report.fact("after the joins", format!("{busy:.1} % of one processor"));
         self.idle = self.zone_cp.idle(IDLE).await?;
         let (now, clients) = (self.zone_cp.usage()?, own()?);
         let each = |bytes: u64| bytes as f64 / 1024.0 / self.size.proxies as f64;
@@ -276,11 +280,12 @@ impl<'a> Run<'a> {
     async fn waits(&mut self, proxies: usize) -> anyhow::Result<()> {
         self.report.step(&format!("{}: waiting for the proxies", self.title));
         let api = self.zone_cp.api();
-        let revision = async || api.get_json("/_in-effect").await?["revision"].as_u64().context("no revision");
-        let (first, mut cpu, mut running) = (revision().await?, [0.0; 2], Vec::new());
+        let history = async |field: &str| api.get_json("/_history?size=1").await?[field].as_u64().context("no revision");
+        let mut oldest = BTreeSet::from([history("oldest").await?]);
+        let (mut first, mut newest, mut cpu, mut running) = (None, 0, [0.0; 2], Vec::new());
         for round in 0..2 * POLICIES {
             let change = async {
-                put_timeout(api, "all", None, 100 + round).await?;
+                first.get_or_insert(put_timeout(api, "all", None, 100 + round).await?);
                 let deadline = Instant::now() + CHANGE;
                 while round % 2 == 1 && running.len() <= round / 2 {
                     let answer = api.get_json("/_in-effect?wait=2s").await?;
@@ -292,8 +297,10 @@ impl<'a> Run<'a> {
                 anyhow::Ok(())
             };
             cpu[round % 2] += self.effect(change).await?.cpu_s;
+            newest = history("to").await?;
+            oldest.insert(history("oldest").await?);
         }
-        let (written, ratio) = (revision().await? - first, cpu[1] / cpu[0]);
+        let (written, ratio) = (newest + 1 - first.context("no policy was written")?, cpu[1] / cpu[0]);
         self.figures.insert("waited_cpu_ratio".into(), ratio.into());
         self.report
             .fact("CPU of a policy for all, with a wait against without", format!("{ratio:.2}"));
@@ -305,9 +312,12 @@ impl<'a> Run<'a> {
             format!("{running:?} of {all}"),
         );
         let policies = u64::try_from(2 * POLICIES)?;
-        let detail = format!("{written} revisions for {policies} policies");
+        // A zone compacts a full history about once a minute. That uses up a revision's number, which shows only at the next write.
+        let compactions = u64::try_from(oldest.len() - 1)?;
+        let is_explained = (policies..=policies + compactions).contains(&written);
+        let detail = format!("{written} revisions for {policies} policies; compactions: {compactions}");
         self.report
-            .check("the proxies' revisions add nothing to the log", written == policies, detail);
+            .check("the proxies' revisions add nothing to the log", is_explained, detail);
         Ok(())
     }
 
