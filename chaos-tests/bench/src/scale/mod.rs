@@ -141,8 +141,7 @@ impl Part {
 pub async fn run(part: &Part, places: &Paths) -> anyhow::Result<bool> {
     descriptors::require(part.connections())?;
     let data = places.out.join(format!("{}-data", part.name()));
-    std::fs::create_dir_all(&places.out).with_context(|| format!("cannot make {}", places.out.display()))?;
-    fresh_folder(&data)?;
+    let _lock = fresh_folder(&data)?;
     let mut report = Report::new(part.name());
     report.about("cores", std::thread::available_parallelism().map_or(0, usize::from));
     report.about("debug_assertions", cfg!(debug_assertions));

@@ -88,8 +88,7 @@ fn installed(name: &str) -> Option<PathBuf> {
 /// If a program is missing, an address is in use, or a member fails.
 pub async fn run(options: &Options) -> anyhow::Result<bool> {
     let data = options.out.join("data");
-    std::fs::create_dir_all(&options.out).with_context(|| format!("cannot make {}", options.out.display()))?;
-    fresh_folder(&data)?;
+    let _lock = fresh_folder(&data)?;
     let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
     let global_cp = options.bin.join("global-cp");
     anyhow::ensure!(global_cp.is_file(), "{} is missing: `make build` makes it", global_cp.display());

@@ -62,7 +62,7 @@ pub fn run(options: &Options, bin: &Path) -> anyhow::Result<bool> {
                         envoy: absolute(&options.envoy)?,
                         data: data_folder(&options.out.join(trial.replace(' ', "_")))?,
                     };
-                    fresh_folder(&paths.data)?;
+                    let _lock = fresh_folder(&paths.data)?;
                     // Each trial has a new mesh, so that no ejection or queue of an earlier one counts.
                     let mut chains = Box::pin(Chains::start(paths, *layout)).await?;
                     for verdict in Box::pin(disturbance.judge(&mut chains, *zones)).await? {

@@ -69,7 +69,7 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
 async fn run_isolated(options: &Options) -> anyhow::Result<bool> {
     let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
     let (bin, envoy, data) = (absolute(&options.bin)?, absolute(&options.envoy)?, data_folder(&options.out)?);
-    fresh_folder(&data)?;
+    let _lock = fresh_folder(&data)?;
     println!("seed {}; data and logs are in {}", options.seed, data.display());
     let (fleet, mut stop) = (Fleet::new(&data)?, Stop::listen()?);
     let mesh = tokio::select! {

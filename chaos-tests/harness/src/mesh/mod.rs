@@ -79,6 +79,8 @@ pub struct Demo {
     pub known_crashes: Vec<Allowed>,
     /// Number of PUTs so far. It selects the node that gets the next PUT, in round-robin order.
     turn: usize,
+    /// Keeps other runs out of this run's folder.
+    _lock: std::fs::File,
 }
 
 /// Runs `act` with a prepared demo, checks the result and stops all processes. Returns whether every check passed.
@@ -119,7 +121,7 @@ impl Demo {
     /// Checks that all programs exist and all addresses are free, and creates the run's folder.
     ///
     /// # Errors
-    /// If a program is missing, an address is in use, or the folder exists and was not created by an earlier run.
+    /// If a program is missing, an address is in use, or [`programs::fresh_folder`] refuses the folder.
     pub fn prepare(title: &str, topology: Topology, options: &Options) -> anyhow::Result<Self> {
         for program in ["global-cp", "zone-cp", "dataplane", "zone-ingress", "echo-workload"] {
             let path = options.bin.join(program);
@@ -133,7 +135,7 @@ impl Demo {
         let addresses = topology.addresses();
         ports::require_free(addresses.iter().map(|(address, user)| (*address, user.as_str()))).map_err(in_use)?;
         let data = data_folder(&options.out)?;
-        programs::fresh_folder(&data)?;
+        let lock = programs::fresh_folder(&data)?;
         let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
         let places = Paths {
             bin: absolute(&options.bin)?,
@@ -163,6 +165,7 @@ impl Demo {
             allowed: Vec::new(),
             known_crashes: Vec::new(),
             turn: 0,
+            _lock: lock,
         })
     }
 

@@ -1,6 +1,7 @@
 //! Describes each program of the demo with the [`MeshBuilder`], and adds the demo's own settings.
 //!
 //! Every process writes only below a folder of its own in the folder of the run.
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -288,13 +289,14 @@ pub fn path_of(resource: &Value) -> anyhow::Result<String> {
     }
 }
 
-/// Creates the run's folder, or empties it if an earlier run created it.
+/// Creates the run's folder, or empties it if an earlier run created it. The folder stays locked until the result is dropped.
 ///
 /// # Errors
-/// If the folder has content that no earlier run created, or cannot be created.
-pub fn fresh_folder(path: &Path) -> anyhow::Result<()> {
+/// If another run uses the folder, it has content that no earlier run created, or it cannot be created.
+pub fn fresh_folder(path: &Path) -> anyhow::Result<File> {
     let mark = path.join(".ursa-demo");
     if path.exists() {
+        let _lock = lock_folder(path)?;
         anyhow::ensure!(
             mark.exists() || path.read_dir()?.next().is_none(),
             "{} was not created by the demo: remove it yourself",
@@ -303,8 +305,18 @@ pub fn fresh_folder(path: &Path) -> anyhow::Result<()> {
         std::fs::remove_dir_all(path).with_context(|| format!("cannot empty {}", path.display()))?;
     }
     std::fs::create_dir_all(path).with_context(|| format!("cannot make {}", path.display()))?;
+    let lock = lock_folder(path)?;
     std::fs::write(mark, "Made by the demo; emptied at its next start.\n")?;
-    Ok(())
+    Ok(lock)
+}
+
+fn lock_folder(path: &Path) -> anyhow::Result<File> {
+    let folder = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+    match folder.try_lock() {
+        Ok(()) => Ok(folder),
+        Err(TryLockError::WouldBlock) => anyhow::bail!("another run uses {}: stop it, or wait for its end", path.display()),
+        Err(TryLockError::Error(error)) => anyhow::bail!("cannot lock {}: {error}", path.display()),
+    }
 }
 
 #[cfg(test)]
@@ -401,11 +413,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_folder_of_the_demo_is_emptied() {
+    fn only_the_folder_of_a_finished_run_is_emptied() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data");
-        fresh_folder(&path).unwrap();
+        let running = fresh_folder(&path).unwrap();
         std::fs::write(path.join("old"), "x").unwrap();
+        assert!(fresh_folder(&path).unwrap_err().to_string().starts_with("another run uses"));
+        assert!(path.join("old").exists());
+        running.unlock().unwrap();
         fresh_folder(&path).unwrap();
         assert!(!path.join("old").exists());
         let precious = dir.path().join("precious");
