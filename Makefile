@@ -7,6 +7,10 @@ SHELL := /bin/bash
 export PATH := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/ursa/tools/bin:$(HOME)/.cargo/bin:$(PATH):/usr/sbin:/sbin
 # A first build is quicker this way, and writes gigabytes less. `make check` builds incrementally; CARGO_INCREMENTAL=1 does so for the other targets.
 export CARGO_INCREMENTAL ?= 0
+# nextest prints its results through a progress bar, which a terminal without colours hides (indicatif 0.18.4, `ProgressDrawTarget::term`).
+ifneq ($(NO_COLOR)$(filter dumb,$(or $(TERM),dumb)),)
+export NEXTEST_SHOW_PROGRESS ?= counter
+endif
 
 CARGO ?= cargo
 TARGET := $(or $(CARGO_TARGET_DIR),target)
@@ -66,7 +70,7 @@ build-tests: prerequisites
 
 # What the demo runs, and no more.
 demo-programs: basics
-	@[ -x $(BIN)/demo ] || echo "Building the programs. The first time this takes about 10 minutes on two cores, later seconds."
+	@[ -x $(BIN)/demo ] || echo "Building the programs. The first time this takes 10 to 17 minutes on two cores, later seconds."
 	@$(unless_given)$(CARGO) build --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursactl -p ursa-chaos-tests \
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin ursactl --bin demo --bin echo-workload
 
