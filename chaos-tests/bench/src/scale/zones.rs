@@ -16,7 +16,7 @@ use ursa_harness::times::Times;
 use super::process::{ControlPlane, put_timeout};
 use super::topology::service_name;
 use super::zone::{Shared, Zone};
-use crate::store::usage::Usage;
+use crate::store::usage::{Usage, cpu_above_idle};
 
 /// Where the global control plane listens.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 2);
@@ -201,8 +201,8 @@ impl<'a> Run<'a> {
             last.record(times.max());
             each.add(&times);
         }
-        let used = self.global_cp.usage()?.since(&before).cpu_s - self.idle * first.elapsed().as_secs_f64();
-        let cpu_ms = used.max(0.0) * 1e3 / rounds.max(1) as f64;
+        let used = self.global_cp.usage()?.since(&before).cpu_s;
+        let cpu_ms = cpu_above_idle(used, self.idle * first.elapsed().as_secs_f64()) * 1e3 / rounds.max(1) as f64;
         let ms = |times: &Times, q: f64| times.quantile(q).as_secs_f64() * 1e3;
         self.figures.insert(
             "one policy".into(),

@@ -89,9 +89,22 @@ fn rollup(pid: i32, field: &str) -> anyhow::Result<u64> {
     Ok(kib.with_context(|| format!("/proc/{pid}/smaps_rollup is not as expected"))? * 1024)
 }
 
+/// Subtracts the CPU time of idling from the CPU time used. Returns NaN, which fails every bound, if nothing is left:
+/// a process that already fills its cores cannot use more, so the cost of its work is unknown.
+pub fn cpu_above_idle(used: f64, idle: f64) -> f64 {
+    if used > idle { used - idle } else { f64::NAN }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn work_on_full_cores_has_an_unknown_cost() {
+        assert_eq!(cpu_above_idle(7.5, 0.5), 7.0);
+        assert!(cpu_above_idle(408.0, 408.0).is_nan());
+        assert!(cpu_above_idle(407.0, 408.0).is_nan());
+    }
 
     #[test]
     fn it_reads_what_the_kernel_says() {

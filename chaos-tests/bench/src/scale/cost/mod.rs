@@ -29,7 +29,7 @@ use super::earlier::{Comparison, Release};
 use super::process::{IDENTITY, MESH, identity};
 use super::sidecar::{Shared, Sidecar};
 use super::topology::{dataplane, service_name};
-use crate::store::usage::{Usage, own_memory, proportional};
+use crate::store::usage::{Usage, cpu_above_idle, own_memory, proportional};
 
 /// The zones.
 const ZONES: [&str; 2] = ["east", "west"];
@@ -207,7 +207,7 @@ async fn measure(
     pause_until(Instant::now() + settle).await;
     let (took, used) = (began.elapsed().as_secs_f64(), planes.cpu()? - before);
     let each = |seconds: f64| seconds * 1e3 / options.changes as f64;
-    figures.add(CHANGE_CPU, "ms", each((used - idle * took).max(0.0)));
+    figures.add(CHANGE_CPU, "ms", each(cpu_above_idle(used, idle * took)));
     figures.add("the same, with what is used when idle", "ms", each(used));
     figures.add_memory("memory after the changes", planes.memory(report)?);
     let (_, global) = planes.processes().next().context("no control plane runs")?;
