@@ -202,7 +202,7 @@ impl<'a> Run<'a> {
             each.add(&times);
         }
         let used = self.global_cp.usage()?.since(&before).cpu_s;
-        let cpu_ms = cpu_above_idle(used, self.idle * first.elapsed().as_secs_f64()) * 1e3 / rounds.max(1) as f64;
+        let cpu_ms = cpu_above_idle(used, self.idle, first.elapsed().as_secs_f64()) * 1e3 / rounds.max(1) as f64;
         let ms = |times: &Times, q: f64| times.quantile(q).as_secs_f64() * 1e3;
         self.figures.insert(
             "one policy".into(),

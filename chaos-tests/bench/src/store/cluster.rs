@@ -161,6 +161,26 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Waits until the members are idle and their files are on the disk. A snapshot can outlast the load, and would slow the next measurement.
+    ///
+    /// # Errors
+    /// If a member stays busy, or the disk fails.
+    pub async fn wait_idle(&self) -> anyhow::Result<()> {
+        const WINDOW: Duration = Duration::from_millis(250);
+        let is_idle = |used: &Usage| used.cpu_s < 0.1 * WINDOW.as_secs_f64() && used.disk_bytes < 1 << 20;
+        let look = async || {
+            let before = self.usage()?;
+            let synced = tokio::process::Command::new("sync").arg("-f").arg(&self.dir).status().await?;
+            anyhow::ensure!(synced.success(), "cannot sync {}", self.dir.display());
+            pause_until(Instant::now() + WINDOW).await;
+            let used = Vec::from_iter(self.usage()?.iter().zip(&before).map(|(now, before)| now.since(before)));
+            Ok(Poll::when(used.iter().all(is_idle), (), || format!("{used:?}")))
+        };
+        wait_until(&format!("{} is idle", self.system.name()), START, POLL, look)
+            .await
+            .map(drop)
+    }
+
     /// Returns the file in which strace records the syncs of a member.
     #[must_use]
     pub fn syncs_file(&self, member: &Member) -> PathBuf {

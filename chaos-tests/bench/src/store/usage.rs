@@ -89,10 +89,16 @@ fn rollup(pid: i32, field: &str) -> anyhow::Result<u64> {
     Ok(kib.with_context(|| format!("/proc/{pid}/smaps_rollup is not as expected"))? * 1024)
 }
 
-/// Subtracts the CPU time of idling from the CPU time used. Returns NaN, which fails every bound, if nothing is left:
-/// a process that already fills its cores cannot use more, so the cost of its work is unknown.
-pub fn cpu_above_idle(used: f64, idle: f64) -> f64 {
-    if used > idle { used - idle } else { f64::NAN }
+/// Returns the CPU seconds of some work: those `used` in `seconds`, without idling, which takes `idle` cores.
+///
+/// Returns NaN, which fails every bound, if nothing is left, or if idling takes 90 % of the cores. The rest would be noise then.
+pub fn cpu_above_idle(used: f64, idle: f64, seconds: f64) -> f64 {
+    let rest = used - idle * seconds;
+    if rest > 0.0 && idle < 0.9 * cores() { rest } else { f64::NAN }
+}
+
+fn cores() -> f64 {
+    std::thread::available_parallelism().map_or(1, usize::from) as f64
 }
 
 #[cfg(test)]
@@ -101,9 +107,9 @@ mod tests {
 
     #[test]
     fn work_on_full_cores_has_an_unknown_cost() {
-        assert_eq!(cpu_above_idle(7.5, 0.5), 7.0);
-        assert!(cpu_above_idle(408.0, 408.0).is_nan());
-        assert!(cpu_above_idle(407.0, 408.0).is_nan());
+        assert_eq!(cpu_above_idle(7.5, 0.25, 2.0), 7.0);
+        assert!(cpu_above_idle(0.5, 0.25, 2.0).is_nan());
+        assert!(cpu_above_idle(199.0 * cores(), 0.99 * cores(), 200.0).is_nan());
     }
 
     #[test]

@@ -32,6 +32,8 @@ const P99: Bound = Bound::strict(1.3);
 const TIME_OF_MACHINE: Bound = Bound::strict(2.5);
 /// How long the bare disk is measured before and after each time slice in which a system is under load.
 const PROBE: Duration = Duration::from_millis(500);
+/// Maximum number of measurements for one row of the report.
+const ATTEMPTS: usize = 3;
 
 /// How one system batches writes into syncs, for a given number of clients.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -232,30 +234,49 @@ pub async fn run_all(
             .copied()
             .filter(|c| c.system != System::Memory || clients >= MANY)
             .collect();
-        let mut parts: Vec<(System, Part)> = clusters.iter().map(|c| (c.system, Part::default())).collect();
-        let (mut raw, mut medians) = (Times::default(), Vec::new());
-        for _ in 0..options.rounds {
-            for (cluster, (_, part)) in clusters.iter().zip(&mut parts) {
-                let bare = probe.run(bytes, PROBE).await?;
-                medians.push(bare.quantile(0.5));
-                raw.add(&bare);
-                let (outcome, used) = slice(cluster, Work::Put, clients, options.slice).await?;
-                part.add(&outcome, used);
+        let measure = async || {
+            let mut parts: Vec<(System, Part)> = clusters.iter().map(|c| (c.system, Part::default())).collect();
+            let (mut raw, mut medians) = (Times::default(), Vec::new());
+            for _ in 0..options.rounds {
+                for (cluster, (_, part)) in clusters.iter().zip(&mut parts) {
+                    let bare = probe.run(bytes, PROBE).await?;
+                    medians.push(bare.quantile(0.5));
+                    raw.add(&bare);
+                    let (outcome, used) = slice(cluster, Work::Put, clients, options.slice).await?;
+                    part.add(&outcome, used);
+                    cluster.wait_idle().await?;
+                }
             }
-        }
-        let row = RowOf {
-            clients,
-            batch,
-            probe: raw,
-            medians,
-            parts,
+            anyhow::Ok(RowOf {
+                clients,
+                batch,
+                probe: raw,
+                medians,
+                parts,
+            })
         };
+        let row = on_a_steady_disk(measure, report).await?;
         row.show(report);
         row.judge(report);
         told.push(row.json());
     }
     report.about("writes", told);
     Ok(())
+}
+
+/// Repeats a measurement during which the disk's speed varied. A row with a failed write is never replaced.
+async fn on_a_steady_disk(mut measure: impl AsyncFnMut() -> anyhow::Result<RowOf>, report: &mut Report) -> anyhow::Result<RowOf> {
+    for _ in 1..ATTEMPTS {
+        let row = measure().await?;
+        let (clients, moved) = (row.clients, row.moved());
+        if moved <= RATIO_OF_VALID || row.failed() > 0 {
+            return Ok(row);
+        }
+        report.note(&format!(
+            "{clients} clients: the disk's speed varied by a factor of {moved:.1}; measuring again"
+        ));
+    }
+    measure().await
 }
 
 struct RowOf {
@@ -267,6 +288,10 @@ struct RowOf {
 }
 
 impl RowOf {
+    fn failed(&self) -> u64 {
+        self.parts.iter().map(|(_, part)| part.outcome.failed).sum()
+    }
+
     fn moved(&self) -> f64 {
         let (least, most) = (self.medians.iter().min(), self.medians.iter().max());
         ratio(most.map_or(0.0, Duration::as_secs_f64), least.map_or(0.0, Duration::as_secs_f64))
@@ -332,8 +357,7 @@ impl RowOf {
     fn judge(&self, report: &mut Report) {
         let clients = self.clients;
         let Some(ours) = self.of(System::Ursa) else { return };
-        let failed: u64 = self.parts.iter().map(|(_, part)| part.outcome.failed).sum();
-        report.check(&format!("{clients} clients: no write failed"), failed == 0, "");
+        report.check(&format!("{clients} clients: no write failed"), self.failed() == 0, "");
         let moved = self.moved();
         if moved > RATIO_OF_VALID {
             report.skip(
@@ -399,5 +423,37 @@ fn times_ratio(ours: &Part, theirs: &Part, q: f64) -> f64 {
 pub(super) fn note_failures(report: &mut Report, system: System, outcome: &Outcome) {
     if let Some(failure) = &outcome.failure {
         report.note(&format!("{}: {} calls failed, the first: {failure}", system.name(), outcome.failed));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_unsteady_disk_repeats_a_row() {
+        for (factors, failed, kept) in [
+            ([2, 1, 1, 1], 0, 2.0),
+            ([3, 1, 2, 2], 0, 1.0),
+            ([3, 4, 5, 1], 0, 5.0),
+            ([3, 1, 1, 1], 1, 3.0),
+        ] {
+            let mut factors = factors.into_iter();
+            let measure = async || {
+                let mut part = Part::default();
+                part.outcome.failed = failed;
+                Ok(RowOf {
+                    clients: 1,
+                    batch: Batch {
+                        writes_per_sync: 1.0,
+                        log_bytes: 1.0,
+                    },
+                    probe: Times::default(),
+                    medians: [1, factors.next().unwrap()].map(Duration::from_secs).into(),
+                    parts: vec![(System::Ursa, part)],
+                })
+            };
+            assert_eq!(on_a_steady_disk(measure, &mut Report::new("test")).await.unwrap().moved(), kept);
+        }
     }
 }

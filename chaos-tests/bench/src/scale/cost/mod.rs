@@ -207,7 +207,7 @@ async fn measure(
     pause_until(Instant::now() + settle).await;
     let (took, used) = (began.elapsed().as_secs_f64(), planes.cpu()? - before);
     let each = |seconds: f64| seconds * 1e3 / options.changes as f64;
-    figures.add(CHANGE_CPU, "ms", each(cpu_above_idle(used, idle * took)));
+    figures.add(CHANGE_CPU, "ms", each(cpu_above_idle(used, idle, took)));
     figures.add("the same, with what is used when idle", "ms", each(used));
     figures.add_memory("memory after the changes", planes.memory(report)?);
     let (_, global) = planes.processes().next().context("no control plane runs")?;
