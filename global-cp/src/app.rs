@@ -30,26 +30,32 @@ const HEALTH_CHECK: Duration = Duration::from_secs(10);
 pub fn run(config: Config, gui: GuiFiles) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         log_effective(&config);
-        let host_config = HostConfig {
-            role: Role::Global,
-            zone: None,
-            data_dir: config.data_dir.clone(),
-            node_id: config.node.id,
-            store: config.store.clone(),
-            tls: config.tls.clone(),
-            encryption: config.encryption.clone(),
-            events: config.events.clone(),
-            login: config.login.clone(),
-            links: config.links.clone(),
-            listeners: Default::default(),
-            addresses: vec![config.api.address, config.kds.address],
-        };
-        let (mut host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
-        host.production.accepts_any_zone = !config.kds.require_zone_token;
-        host.production.lacks_receiver = config.notifications.lacks_receiver();
+        let (host, serving) = open(&config).await?;
         let starting = Box::pin(serve(&host, &config, gui, serving));
         host.run_from(starting, config.shutdown_grace).await
     })
+}
+
+/// Opens the store and the diagnostics port.
+async fn open(config: &Config) -> Result<(Host, ReadinessGuard)> {
+    let host_config = HostConfig {
+        role: Role::Global,
+        zone: None,
+        data_dir: config.data_dir.clone(),
+        node_id: config.node.id,
+        store: config.store.clone(),
+        tls: config.tls.clone(),
+        encryption: config.encryption.clone(),
+        events: config.events.clone(),
+        login: config.login.clone(),
+        links: config.links.clone(),
+        listeners: Default::default(),
+        addresses: vec![config.api.address, config.kds.address],
+    };
+    let (mut host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
+    host.production.accepts_any_zone = !config.kds.require_zone_token;
+    host.production.lacks_receiver = config.notifications.lacks_receiver();
+    Ok((host, serving))
 }
 
 /// Continues the start once the store is open: creates the default resources, then starts the servers.
@@ -112,4 +118,45 @@ async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGu
     serving.ready();
     info!(api = %config.api.address, kds = %config.kds.address, "the global control plane serves");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use ursa_model::{Kind, ResourceKey, Timestamp};
+    use ursa_state::{Changeset, Op, Put, RequestId};
+    use ursa_test_kit::{network, wait};
+
+    use super::*;
+
+    /// A task that waits with a view keeps all resources and the whole history of that moment in memory.
+    #[tokio::test]
+    async fn no_task_keeps_compacted_history() {
+        ursa_runtime::tls::install_provider();
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = Config {
+            data_dir: folder.path().join("data"),
+            ..Config::default()
+        };
+        [config.api.address, config.kds.address, config.diagnostics.address] = std::array::from_fn(|_| network::next_address());
+        let (host, serving) = open(&config).await.unwrap();
+        let (store, key) = (&host.plane.store, ResourceKey::new(Kind::Secret, "default", "password").unwrap());
+        let write = async |data: &str| {
+            let put = Put {
+                key: key.clone(),
+                labels: Default::default(),
+                spec: json!({"data": data}),
+                status: None,
+                owner: None,
+                expect: Default::default(),
+            };
+            let set = Changeset::atomic(RequestId::default(), Timestamp::now(), vec![Op::Put(put)]);
+            store.propose(set).await.unwrap().revision
+        };
+        write("b2xk").await;
+        let old = Arc::downgrade(store.view().get(&key).unwrap());
+        serve(&host, &config, &[], serving).await.unwrap();
+        store.compact(write("bmV3").await).await.unwrap();
+        wait::until("the old value is freed", async || old.upgrade().is_none()).await;
+    }
 }

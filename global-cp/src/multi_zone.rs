@@ -144,6 +144,7 @@ pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> 
                 (is_due, reported) = (!ops.is_empty(), left_out);
             }
             looked = view.revision();
+            drop(view);
             match is_due {
                 true => drop(cancel.run_until_cancelled(store(&plane)).await),
                 false => backoff.reset(),

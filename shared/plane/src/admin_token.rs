@@ -48,6 +48,7 @@ impl TokenFile {
             if let Err(why) = self.write(&view) {
                 error!(error = %Chain(why.as_ref()), "cannot write the administrator's new token to its file");
             }
+            drop(view);
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,

@@ -174,7 +174,7 @@ impl Group {
         Box::pin(async move {
             let Inner { observed, views, .. } = &*self.inner;
             let mut views = views.clone();
-            let mut last = views.borrow_and_update().clone();
+            let mut last = views.borrow_and_update().revision();
             let mut ticker = heartbeat::every(SWEEP, &cancel);
             let mut absent: Vec<String> = Vec::new();
             loop {
@@ -200,7 +200,7 @@ impl Group {
                         .collect();
                     observed.forget(|zone| !is_there(zone) && absent.iter().any(|z| z == zone));
                     absent = without;
-                } else if let Ok(changes) = view.changes_since(last.revision()) {
+                } else if let Ok(changes) = view.changes_since(last) {
                     let deleted: Vec<&str> = changes
                         .flat_map(|c| &c.changes)
                         .filter(|c| c.key.kind() == Kind::Zone && c.after.is_none())
@@ -210,7 +210,7 @@ impl Group {
                         observed.forget(|zone| deleted.contains(&zone) && !is_there(zone));
                     }
                 }
-                last = view;
+                last = view.revision();
             }
         })
     }

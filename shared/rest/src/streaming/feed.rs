@@ -208,6 +208,7 @@ pub(crate) struct Feed {
 }
 
 struct Log {
+    /// The newest view of the watched tier. The other tier is empty, because a stale view would keep old values in memory.
     state: Catalog,
     /// The start of the buffer: `batches` holds all changes after this stream position.
     floor: u64,
@@ -332,11 +333,15 @@ impl Feeds {
         let (mut views, tasks) = api.backend.views()?;
         let mut observed = api.backend.observed();
         let tier = read.role.tier(kind);
-        let state = Catalog {
+        let mut state = Catalog {
             role: read.role,
-            durable: views.borrow_and_update().clone(),
-            observed: observed.borrow_and_update().clone(),
+            durable: View::default(),
+            observed: ObservedView::default(),
         };
+        match tier {
+            Tier::Durable => state.durable = views.borrow_and_update().clone(),
+            Tier::Observed => state.observed = observed.borrow_and_update().clone(),
+        }
         let (taken, newest) = watch::channel(0);
         let feed = Arc::new(Feed {
             kind,

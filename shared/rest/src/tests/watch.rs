@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use ursa_backend::Backend;
 use ursa_state::observed::Observation;
 
 use super::{
@@ -263,6 +264,34 @@ async fn what_is_observed_is_watched_without_positions() {
     server.memory.observe([Observation::Delete(key("a")), seen("c", 1)]);
     assert_eq!(short(&stream.next().await.unwrap()), "delete a");
     assert_eq!(short(&stream.next().await.unwrap()), "put c");
+}
+
+#[tokio::test]
+async fn a_watch_keeps_no_old_values_of_the_other_tier() {
+    let server = Server::global().await;
+    let key = ResourceKey::new(Kind::Dataplane, "default", "a").unwrap();
+    server.memory.observe([Observation::Put {
+        key: key.clone(),
+        labels: Default::default(),
+        spec: json!({"networking": {"address": "127.0.0.1"}}).into(),
+        status: None,
+        owner: None,
+    }]);
+    let proxy = Arc::downgrade(server.memory.observed().borrow().get(&key).unwrap());
+    let mut meshes = Stream::of(&server, "/meshes?watch").await;
+    meshes.until_mark().await;
+    server.memory.observe([Observation::Delete(key)]);
+    assert!(proxy.upgrade().is_none());
+    drop(meshes);
+
+    put(&server, "a", "red").await;
+    let (views, _) = server.memory.views().unwrap();
+    let policy = Arc::downgrade(views.borrow().list(Kind::MeshTrafficPermission).next().unwrap());
+    let mut proxies = Stream::of(&server, "/dataplanes?watch").await;
+    proxies.until_mark().await;
+    let floor = put(&server, "a", "blue").await;
+    server.memory.apply(&Command::Compact { floor });
+    assert!(policy.upgrade().is_none());
 }
 
 #[tokio::test(start_paused = true)]

@@ -64,6 +64,8 @@ impl Store {
 
     /// Like [`Store::subscribe`], but the watch reports a change only if `has_news` says so for the new view and the revision before it.
     /// The watch always holds the newest view. `has_news` runs for every write, so it must be quick and must not call the store.
+    ///
+    /// Drop your copy of a view before you wait: it keeps all resources and the whole history of its revision in memory.
     pub fn subscribe_if(&self, has_news: impl Fn(&View, Revision) -> bool + Send + 'static) -> watch::Receiver<View> {
         // Without a state machine, the ordinary watch is closed too.
         let Some(watchers) = self.inner.watchers.upgrade() else {

@@ -277,9 +277,8 @@ impl Questions {
         loop {
             let connection = connected.borrow_and_update().get(&proxy).cloned();
             let connection = connection.filter(|c| c.new.peer.instance.as_deref() == Some(&request.instance));
-            let view = self.registrar.view();
             let key = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).ok();
-            let Some((connection, stored)) = connection.zip(key.and_then(|key| view.get(&key).cloned())) else {
+            let Some((connection, stored)) = connection.zip(key.and_then(|key| self.registrar.view().get(&key).cloned())) else {
                 // This cannot fail, because `connections` owns the channel's sender.
                 let _changed = connected.changed().await.is_ok();
                 continue;

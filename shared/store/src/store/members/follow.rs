@@ -35,6 +35,7 @@ pub(crate) async fn run(mut members: ServerMetrics, mut views: watch::Receiver<V
                 }
             }
         }
+        drop(view);
         for id in peers.others().into_iter().filter(|id| peers.shared.roster.has_left(*id)) {
             peers.forget(id);
         }

@@ -1,4 +1,6 @@
 //! Tests the watches that report only some changes.
+use std::sync::Arc;
+
 use ursa_model::Kind;
 
 use super::{Group, write};
@@ -19,4 +21,19 @@ async fn a_watch_wakes_only_for_its_kinds_and_always_has_the_newest_view() {
     group.node(id).kill().await;
     drop(store);
     assert!(secrets.changed().await.is_err(), "the watch ends with the store");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_frees_compacted_history() {
+    let mut group = Group::of_three().await;
+    let first = group.leader().await;
+    write(group.store(first), "n", 1).await.unwrap();
+    group.level().await;
+    // An election wakes the tasks that follow the members, which then read the store.
+    group.node(first).kill().await;
+    let store = group.store(group.leader().await);
+    write(store, "other", 1).await.unwrap();
+    let old = Arc::downgrade(store.view().list(Kind::Mesh).next().unwrap());
+    store.compact(write(store, "n", 2).await.unwrap()).await.unwrap();
+    group.wait("the old value is freed", || old.upgrade().is_none().then_some(())).await;
 }
