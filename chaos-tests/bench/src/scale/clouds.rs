@@ -37,9 +37,8 @@ const SETTLE: Duration = Duration::from_secs(12);
 const DOWNLOAD: (u32, usize) = (100, 60_000_000);
 /// Rate limit of the link in Mbit/s, and size of a download in bytes, while small calls are timed. Two such downloads fill the link.
 const LOAD: (u32, usize) = (20, 15_000_000);
-/// Most bytes of a download behind which a small call may wait in the mesh, and again in a relay. Both share one HTTP/2 connection, and the
-/// buffers of the Envoys and their sockets hold up to 1 MiB of it.
-const BUFFERED_BYTES: f64 = 1.25 * 1024.0 * 1024.0;
+/// The ratio of a small call beside downloads to its baseline.
+const BESIDE_DOWNLOADS: Bound = Bound::strict(2.0);
 /// The ratio of a call or a download to its baseline.
 const OVERHEAD: Bound = Bound::strict(1.1);
 
@@ -57,69 +56,70 @@ pub struct Options {
 /// # Errors
 /// If a program does not start, or a write or a call fails.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
-    let paths = Paths {
-        bin: bin.canonicalize()?,
-        envoy: options.envoy.canonicalize()?,
-        data: data.canonicalize()?,
-    };
-    let round_trips = options.round_trips.clone();
-    on_own_thread(report, async move |report| Box::pin(measure(paths, &round_trips, report)).await).await
+    // Each round trip gets a new mesh. A proxy keeps its connections, and BBR takes seconds to find that their link is fast again.
+    for (index, &round_trip) in options.round_trips.iter().enumerate() {
+        let paths = Paths {
+            bin: bin.canonicalize()?,
+            envoy: options.envoy.canonicalize()?,
+            data: data.canonicalize()?.join(index.to_string()),
+        };
+        std::fs::create_dir(&paths.data)?;
+        on_own_thread(report, async move |report| Box::pin(measure(paths, round_trip, report)).await).await?;
+    }
+    Ok(())
 }
 
-async fn measure(paths: Paths, round_trips: &[Duration], report: &mut Report) -> anyhow::Result<()> {
-    report.step("Start of the mesh");
+async fn measure(paths: Paths, round_trip: Duration, report: &mut Report) -> anyhow::Result<()> {
+    report.step(&format!("Round trip: {}", milliseconds(round_trip)));
     let mut clouds = MeshBuilder::new(paths).nodes(3).hosts();
+    // A link gets its delay before a proxy connects. BBR takes its first pace from the handshake's round trip, and never lowers it during its
+    // startup: `bbr_init_pacing_rate_from_rtt` and `bbr_set_pacing_rate` in Linux's `net/ipv4/tcp_bbr.c`.
+    let link = Link::new(round_trip);
+    clouds.link_zones(link);
     clouds.start_global(port::KDS).await?;
     clouds.start_zones().await?;
     clouds.start_ingress(1, port::INGRESS).await?;
-    let _backends = [clouds.start_backend(1).await?, clouds.start_backend(2).await?];
+    // With one instance, every small call shares the downloads' connection. With more, chance decides how many do, and with that the median.
+    let _backend = clouds.start_backend(1).await?;
     let server = clouds
         .west
         .run(Server::start("bare", Protocol::Http1, clouds.west.socket(8000)))
         .await;
     let bare = clouds.east.run(Caller::start(Protocol::Http1, server.address())).await;
     let mesh = clouds.caller(Destination::West, Protocol::Http1).await?;
-    let near = warm_call(&mesh).await?;
-    report.fact("a warm call without distance", milliseconds(near));
-    let mut direct = Vec::new();
-    for round_trip in round_trips {
-        report.step(&format!("Round trip: {}", milliseconds(*round_trip)));
-        let link = Link::new(*round_trip);
-        clouds.link_nodes(link);
-        clouds.link_zones(link);
-        for node in &clouds.nodes {
-            clouds.network.set_link(node, &clouds.east, link);
-            clouds.network.set_link(node, &clouds.west, link);
-        }
-        pause_until(Instant::now() + SETTLE).await;
-        let mut results = Results {
-            report,
-            round_trip: *round_trip,
-        };
-        let measured = warm_call(&bare).await?;
-        let warm = warm_call(&mesh).await?;
-        results.add(
-            "a warm call, less the call without distance",
-            warm.saturating_sub(near),
-            measured,
-            Some(OVERHEAD),
-        );
-        let term = clouds.node(1)?.get("/cluster").await?["term"].take();
-        changes(&clouds, measured, &mut results).await?;
-        let [download, beside_downloads] = downloads(&clouds, link, [&bare, &mesh], &mut results).await?;
-        direct.push(hidden::Direct {
-            round_trip: *round_trip,
-            warm_call: warm,
-            download,
-            beside_downloads,
-        });
-
-        let later = clouds.node(1)?.get("/cluster").await?["term"].take();
-        results
-            .report
-            .check("no new leader was elected", term == later, format!("term {term}, then {later}"));
-        results.add("fail-over", fail_over(&mut clouds).await?, measured, None);
+    clouds.link_nodes(link);
+    for node in &clouds.nodes {
+        clouds.network.set_link(node, &clouds.east, link);
+        clouds.network.set_link(node, &clouds.west, link);
     }
+    pause_until(Instant::now() + SETTLE).await;
+    let mut results = Results { report, round_trip };
+    let measured = warm_call(&bare).await?;
+    let warm = warm_call(&mesh).await?;
+    let term = clouds.node(1)?.get("/cluster").await?["term"].take();
+    changes(&clouds, measured, &mut results).await?;
+    let [download, beside_downloads] = downloads(&clouds, link, [&bare, &mesh], &mut results).await?;
+    clouds.link_zones(Link::new(Duration::ZERO));
+    let near = warm_call(&mesh).await?;
+    results.report.fact("a warm call without distance", milliseconds(near));
+    results.add(
+        "a warm call, less the call without distance",
+        warm.saturating_sub(near),
+        measured,
+        Some(OVERHEAD),
+    );
+    let direct = hidden::Direct {
+        round_trip,
+        warm_call: warm,
+        download,
+        beside_downloads,
+    };
+
+    let later = clouds.node(1)?.get("/cluster").await?["term"].take();
+    results
+        .report
+        .check("no new leader was elected", term == later, format!("term {term}, then {later}"));
+    results.add("fail-over", fail_over(&mut clouds).await?, measured, None);
     Box::pin(hidden::measure(&mut clouds, &direct, report)).await
 }
 
@@ -167,34 +167,33 @@ async fn beside_downloads(caller: &Caller, times: &mut Times) -> anyhow::Result<
     downloads.iter().try_for_each(|outcome| succeeded(outcome).map(drop))
 }
 
-/// Returns the bound for the ratio of a small call beside downloads to its `baseline`. The buffers add the same delay on every link, so
-/// the ratio is larger on a short one.
-fn slowest_small_call(baseline: Duration) -> Bound {
-    let buffered = BUFFERED_BYTES * 8.0 / (f64::from(LOAD.0) * 1e6);
-    let limit = ((1.0 + buffered / baseline.as_secs_f64()).max(2.0) * 10.0).ceil() / 10.0;
-    Bound { aim: 2.0, limit }
-}
-
-async fn download(caller: &Caller) -> anyhow::Result<Duration> {
-    succeeded(&caller.call(Call::default().download(Body::bytes(DOWNLOAD.1))).await)
-}
-
-/// Times a single download, and small calls during downloads, alternately without and with the mesh. Returns the median time of the
-/// download and of the small calls, both through the mesh.
-async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: &mut Results<'_>) -> anyhow::Result<[Duration; 2]> {
-    let [mut alone, mut beside] = <[[Times; 2]; 2]>::default();
+/// Returns each caller's times of a single download, and then those of small calls during downloads. The callers take turns.
+///
+/// `set_rate` limits the link, in Mbit/s. The higher rate comes first, because a kept connection is slow to use a raised rate.
+async fn time_downloads<const N: usize>(callers: [&Caller; N], set_rate: impl Fn(u32)) -> anyhow::Result<[[Times; N]; 2]> {
+    let [mut alone, mut beside] = [(); 2].map(|()| callers.map(|_| Times::default()));
+    set_rate(DOWNLOAD.0);
     for _ in 0..DOWNLOADS {
-        for (index, caller) in callers.into_iter().enumerate() {
-            clouds.link_zones(link.megabits(DOWNLOAD.0));
-            alone[index].record(download(caller).await?);
-            clouds.link_zones(link.megabits(LOAD.0));
-            beside_downloads(caller, &mut beside[index]).await?;
+        for (caller, times) in callers.iter().zip(&mut alone) {
+            times.record(succeeded(&caller.call(Call::default().download(Body::bytes(DOWNLOAD.1))).await)?);
         }
     }
-    let slowest = slowest_small_call(beside[0].quantile(0.5));
+    set_rate(LOAD.0);
+    for _ in 0..DOWNLOADS {
+        for (caller, times) in callers.iter().zip(&mut beside) {
+            beside_downloads(caller, times).await?;
+        }
+    }
+    Ok([alone, beside])
+}
+
+/// Compares a single download, and small calls during downloads, without and with the mesh. Returns the median time of the
+/// download and of the small calls, both through the mesh.
+async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: &mut Results<'_>) -> anyhow::Result<[Duration; 2]> {
+    let [alone, beside] = time_downloads(callers, |rate| clouds.link_zones(link.megabits(rate))).await?;
     for (name, [bare, mesh], quantile, bound) in [
         ("a download", &alone, 0.5, Some(OVERHEAD)),
-        ("a small call beside downloads, median", &beside, 0.5, Some(slowest)),
+        ("a small call beside downloads, median", &beside, 0.5, Some(BESIDE_DOWNLOADS)),
         ("a small call beside downloads, p90", &beside, 0.9, None),
     ] {
         results.add(name, mesh.quantile(quantile), bare.quantile(quantile), bound);

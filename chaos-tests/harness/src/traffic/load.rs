@@ -1,6 +1,7 @@
 //! Constant load in the background of a scenario: a [`Plan`], and its [`Outcome`] when it is stopped.
 //!
-//! The load sends `rate` requests per second, however the system responds. Each request counts once, as correct or as failed.
+//! The load sends `rate` requests per second, however the system responds, unless it has a [backlog limit](Load::with_backlog).
+//! Each request counts once, as correct or as failed.
 //! Latency is measured from when a request was due, so a stall counts for every request that it delayed.
 use std::collections::BTreeMap;
 use std::fmt;
@@ -71,6 +72,8 @@ pub struct Outcome {
     pub ok: u64,
     /// Number of failures.
     pub failed: u64,
+    /// Number of requests that were not sent, because the backlog was full.
+    pub unsent: u64,
     /// Number of correct responses for each label. The load's response validator (`Judge`) assigns the labels.
     pub counts: BTreeMap<String, u64>,
     /// Latencies of the correct responses, measured from the time at which each request was scheduled to be sent.
@@ -84,7 +87,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Number of all requests.
+    /// Number of all sent requests.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.ok + self.failed
@@ -98,7 +101,16 @@ impl Outcome {
             .first()
             .map(|f| format!("; first failure at {:?}: {}", f.at, f.why))
             .unwrap_or_default();
-        format!("{} of {} right, {} connections{first}", self.ok, self.total(), self.connections)
+        let unsent = match self.unsent {
+            0 => String::new(),
+            unsent => format!("; {unsent} more not sent, because answers were slow"),
+        };
+        format!(
+            "{} of {} right, {} connections{unsent}{first}",
+            self.ok,
+            self.total(),
+            self.connections
+        )
     }
 
     fn count(&mut self, start: Instant, due: Instant, judged: Result<(String, Instant), String>) {
@@ -139,9 +151,15 @@ impl Load {
     /// Starts sending.
     #[must_use]
     pub fn start(plan: Plan) -> Self {
+        Self::with_backlog(plan, usize::MAX)
+    }
+
+    /// Starts sending, but sends nothing while `backlog` requests await their answers.
+    #[must_use]
+    pub fn with_backlog(plan: Plan, backlog: usize) -> Self {
         let stop = CancellationToken::new();
         let mut task = JoinSet::new();
-        task.spawn(run(plan, stop.clone()));
+        task.spawn(send(plan, None, backlog, stop.clone()));
         Self { stop, task }
     }
 
@@ -164,21 +182,17 @@ impl Load {
 
     /// Sends exactly `requests` requests, and returns their statistics.
     pub async fn exactly(plan: Plan, requests: u32) -> Outcome {
-        send(plan, Some(requests), CancellationToken::new()).await
+        send(plan, Some(requests), usize::MAX, CancellationToken::new()).await
     }
-}
-
-async fn run(plan: Plan, stop: CancellationToken) -> Outcome {
-    send(plan, None, stop).await
 }
 
 type Done = (Instant, Result<Answer, Error>, Option<Conn>);
 
-async fn send(plan: Plan, limit: Option<u32>, stop: CancellationToken) -> Outcome {
+async fn send(plan: Plan, limit: Option<u32>, backlog: usize, stop: CancellationToken) -> Outcome {
     let template = Arc::new(plan.template);
     let mut pace = Pace::every(Duration::from_secs(1) / plan.rate.max(1));
     let start = Instant::now();
-    let (mut outcome, mut pool, mut sent) = (Outcome::default(), Pool::default(), 0);
+    let (mut outcome, mut pool, mut slots) = (Outcome::default(), Pool::default(), 0);
     // The number of tasks is bounded: each request times out, so at most about `rate` times the timeout are in flight.
     let mut on_their_way: JoinSet<Done> = JoinSet::new();
     let settle = |outcome: &mut Outcome, pool: &mut Pool, done: Result<Done, tokio::task::JoinError>| match done {
@@ -189,14 +203,18 @@ async fn send(plan: Plan, limit: Option<u32>, stop: CancellationToken) -> Outcom
         }
         Err(error) => outcome.count(start, Instant::now(), Err(error.to_string())),
     };
-    while limit.is_none_or(|limit| sent < limit) {
+    while limit.is_none_or(|limit| slots < limit) {
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
             Some(done) = on_their_way.join_next() => settle(&mut outcome, &mut pool, done),
             due = pace.slot() => {
+                slots = slots.saturating_add(1);
+                if on_their_way.len() >= backlog {
+                    outcome.unsent += 1;
+                    continue;
+                }
                 let (template, conn) = (template.clone(), pool.take());
-                sent = sent.saturating_add(1);
                 on_their_way.spawn(async move {
                     let (answer, conn) = fire(&template, conn, due).await;
                     (due, answer, conn)
@@ -270,6 +288,18 @@ mod tests {
         let outcome = Load::exactly(plan, 30).await;
         assert_eq!((outcome.failed, outcome.connections), (30, 30), "{}", outcome.summary());
         assert!(outcome.failures[0].why.contains("no answer within 1s"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_backlog_pauses_the_load_and_excuses_no_failure() {
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut plan = plan(Target::Tcp(silent.local_addr().unwrap()), 10, Mode::KeptAlive);
+        plan.template.within = Duration::from_millis(950);
+        for (backlog, failed, unsent) in [(10, 30, 0), (4, 12, 18)] {
+            let outcome = send(plan.clone(), Some(30), backlog, CancellationToken::new()).await;
+            assert_eq!((outcome.failed, outcome.unsent), (failed, unsent));
+            assert_eq!(outcome.summary().contains("not sent"), unsent > 0);
+        }
     }
 
     #[tokio::test]

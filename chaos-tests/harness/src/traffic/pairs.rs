@@ -6,6 +6,9 @@ use super::load::{Load, Outcome, Plan};
 
 /// Requests per second of each pair.
 pub const RATE: u32 = 200;
+/// Most unanswered requests of a pair: those of one second, which is the [default timeout](super::LIMIT).
+/// So it matters only with a longer timeout, under which a slow machine's backlog would grow until every request fails.
+const BACKLOG: usize = RATE as usize;
 
 /// The running traffic of all pairs. Dropping it stops the traffic and discards the statistics.
 #[derive(Debug)]
@@ -15,7 +18,8 @@ impl Pairs {
     /// Starts a load for each pair.
     #[must_use]
     pub fn start(plans: Vec<Plan>) -> Self {
-        Self(plans.into_iter().map(|plan| (plan.name.clone(), Load::start(plan))).collect())
+        let start = |plan: Plan| (plan.name.clone(), Load::with_backlog(plan, BACKLOG));
+        Self(plans.into_iter().map(start).collect())
     }
 
     /// Stops all loads and returns the outcome of each pair.

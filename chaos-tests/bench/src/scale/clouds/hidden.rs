@@ -7,14 +7,12 @@ use tokio::time::Instant;
 use ursa_harness::clouds::proxies::Destination;
 use ursa_harness::clouds::{Clouds, until};
 use ursa_harness::mesh::topology::port;
+use ursa_harness::processes::wait::pause_until;
 use ursa_harness::report::{Bound, Report, milliseconds};
-use ursa_harness::times::Times;
 use ursa_test_kit::links::Link;
 use ursa_test_kit::workloads::{Call, Caller, Protocol};
 
-use super::{
-    DOWNLOAD, DOWNLOADS, LOAD, OVERHEAD, Results, SMALL_CALLS, beside_downloads, download, slowest_small_call, succeeded, warm_call,
-};
+use super::{BESIDE_DOWNLOADS, OVERHEAD, Results, SETTLE, SMALL_CALLS, succeeded, time_downloads, warm_call};
 
 /// The seconds within which calls must work again after a fault.
 const RECOVERY: Bound = Bound::strict(10.0);
@@ -27,47 +25,39 @@ pub(super) struct Direct {
     pub(super) beside_downloads: Duration,
 }
 
-pub(super) async fn measure(clouds: &mut Clouds, direct: &[Direct], report: &mut Report) -> anyhow::Result<()> {
+pub(super) async fn measure(clouds: &mut Clouds, direct: &Direct, report: &mut Report) -> anyhow::Result<()> {
     report.step("Zone west becomes a hidden zone");
     clouds.signal("ingress-1", Signal::SIGTERM)?.wait().await?;
     clouds.network.cut(&clouds.east, &clouds.west);
     clouds.start_zone("hub", port::KDS, &[]).await?;
     clouds.start_ingress_in("hub", 2, &[]).await?;
     let nat = clouds.network.add_nat(&[&clouds.west], Duration::from_secs(350));
+    let (link, round_trip) = (Link::new(direct.round_trip), direct.round_trip);
+    let set_link = |clouds: &Clouds, link| clouds.network.set_link(&clouds.hub, &clouds.west, link);
+    set_link(clouds, link);
     clouds.start_ingress_in("west", 3, &["--relay", "hub"]).await?;
     let caller = clouds.caller(Destination::West, Protocol::Http1).await?;
-    for direct in direct {
-        report.step(&format!(
-            "A hidden zone against the direct way, at {}",
-            milliseconds(direct.round_trip)
-        ));
-        let (link, round_trip) = (Link::new(direct.round_trip), direct.round_trip);
-        let set_link = |clouds: &Clouds, link| clouds.network.set_link(&clouds.hub, &clouds.west, link);
-        set_link(clouds, link);
-        let mut results = Results { report, round_trip };
-        results.add("hidden: a warm call", warm_call(&caller).await?, direct.warm_call, Some(OVERHEAD));
-        let [mut alone, mut beside] = <[Times; 2]>::default();
-        for _ in 0..DOWNLOADS {
-            set_link(clouds, link.megabits(DOWNLOAD.0));
-            alone.record(download(&caller).await?);
-            set_link(clouds, link.megabits(LOAD.0));
-            beside_downloads(&caller, &mut beside).await?;
-        }
-        results.add("hidden: a download", alone.quantile(0.5), direct.download, Some(OVERHEAD));
-        let name = "hidden: a small call beside downloads, median";
-        let slowest = slowest_small_call(direct.beside_downloads);
-        results.add(name, beside.quantile(0.5), direct.beside_downloads, Some(slowest));
+    report.step(&format!(
+        "A hidden zone against the direct way, at {}",
+        milliseconds(direct.round_trip)
+    ));
+    // The relay has just started. The direct calls had the same pause.
+    pause_until(Instant::now() + SETTLE).await;
+    let mut results = Results { report, round_trip };
+    results.add("hidden: a warm call", warm_call(&caller).await?, direct.warm_call, Some(OVERHEAD));
+    let [[alone], [beside]] = time_downloads([&caller], |rate| set_link(clouds, link.megabits(rate))).await?;
+    results.add("hidden: a download", alone.quantile(0.5), direct.download, Some(OVERHEAD));
+    let name = "hidden: a small call beside downloads, median";
+    results.add(name, beside.quantile(0.5), direct.beside_downloads, Some(BESIDE_DOWNLOADS));
 
-        set_link(clouds, link);
-        let began = Instant::now();
-        nat.forget_connections();
-        recovery("the NAT forgets", &caller, began, &mut results).await?;
-        let began = Instant::now();
-        clouds.signal("ingress-2", Signal::SIGKILL)?.wait().await?;
-        clouds.start_ingress_in("hub", 2, &[]).await?;
-        recovery("the relay is killed and started again", &caller, began, &mut results).await?;
-    }
-    Ok(())
+    set_link(clouds, link);
+    let began = Instant::now();
+    nat.forget_connections();
+    recovery("the NAT forgets", &caller, began, &mut results).await?;
+    let began = Instant::now();
+    clouds.signal("ingress-2", Signal::SIGKILL)?.wait().await?;
+    clouds.start_ingress_in("hub", 2, &[]).await?;
+    recovery("the relay is killed and started again", &caller, began, &mut results).await
 }
 
 /// Reports the time from `began` until a call succeeds. Calls overlap, so that a hanging one does not delay the result.
