@@ -294,6 +294,15 @@ async fn grow(inner: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, 
 async fn hellos(peers: Peers, closing: CancellationToken) {
     let mut ticker = heartbeat::every_spread(HELLO_PERIOD, &closing);
     while ticker.tick().await {
-        join_all(peers.others().into_iter().map(|id| admission::say_hello(&peers, id))).await;
+        join_all(peers.others().into_iter().map(|id| greet(&peers, id))).await;
+    }
+}
+
+/// Sends a `hello` request to `node`, and a second one if the answer was delayed. Followers time no other calls to each other, so a
+/// flapping link would otherwise look like a long one, and slow down elections.
+async fn greet(peers: &Peers, node: u64) {
+    let has_answered = admission::say_hello(peers, node).await.is_ok();
+    if has_answered && peers.shared.round_trips.lock().was_delayed(node) {
+        let _ = admission::say_hello(peers, node).await;
     }
 }

@@ -17,7 +17,7 @@ use crate::scenarios::stage::Stage;
 use crate::scenarios::{compaction, leader, outage};
 
 /// Log lines of a node about its damaged files.
-const ALLOWED_LINES: [Allowed; 4] = [
+const ALLOWED_LINES: [Allowed; 5] = [
     Allowed {
         process: "global-",
         text: "/log",
@@ -26,6 +26,11 @@ const ALLOWED_LINES: [Allowed; 4] = [
     Allowed {
         process: "global-",
         text: "ursa_store::local",
+        reason: "the scenario damaged the node's own database",
+    },
+    Allowed {
+        process: "global-",
+        text: "sled::pagecache::snapshot: unexpected corruption",
         reason: "the scenario damaged the node's own database",
     },
     Allowed {

@@ -10,6 +10,8 @@ use tokio::time::Instant;
 /// Number of consecutive calls from which the round-trip time is estimated. The shortest call counts. This filters out short disturbances,
 /// such as a lost packet, a new connection or a paused process.
 const SAMPLES: usize = 3;
+/// By how much a call may exceed the round-trip time without counting as delayed. The default timings allow a round trip of this length.
+const JITTER: Duration = Duration::from_millis(40);
 /// How long a measured round-trip time stays valid. After the round-trip times have dropped, the Raft timings also stay scaled up for this
 /// long. Members measure the round-trip time at least every 2 s, with `Hello` messages.
 const MEMORY: Duration = Duration::from_secs(10);
@@ -45,11 +47,23 @@ fn is_recent(at: Instant, now: Instant) -> bool {
 
 impl RoundTrips {
     /// Records the duration of a call that `node` answers without waiting for its disk.
+    ///
+    /// Ignores a call that overlaps the last recorded one, because one short outage delays all open calls.
     pub(crate) fn measured(&mut self, node: u64, took: Duration, now: Instant) {
         let member = self.members.entry(node).or_default();
+        if member.sampled.is_some_and(|at| now.saturating_duration_since(at) < took) {
+            return;
+        }
         member.samples.push_front(took);
         member.samples.truncate(SAMPLES);
         member.sampled = Some(now);
+    }
+
+    /// Whether the last recorded call to `node` took clearly longer than an earlier one.
+    pub(crate) fn was_delayed(&self, node: u64) -> bool {
+        let mut samples = self.members.get(&node).into_iter().flat_map(|member| &member.samples);
+        let latest = samples.next().copied().unwrap_or_default();
+        samples.any(|earlier| latest > *earlier + JITTER)
     }
 
     /// Records the longest round trip that `node` has measured.
@@ -103,10 +117,45 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const LEASE: Duration = Duration::from_millis(450);
 
+    /// Records calls that follow each other. The last one ends at `now`.
     fn after(samples: &[u32], now: Instant) -> RoundTrips {
         let mut trips = RoundTrips::default();
-        samples.iter().for_each(|took| trips.measured(2, *took * MS, now));
+        let mut ended = now - samples.iter().sum::<u32>() * MS;
+        for took in samples {
+            ended += *took * MS;
+            trips.measured(2, *took * MS, ended);
+        }
         trips
+    }
+
+    #[test]
+    fn calls_that_one_outage_delays_count_once() {
+        let cut = Instant::now();
+        let mut trips = after(&[2, 2, 2], cut);
+        let healed = cut + 900 * MS;
+        for took in [900, 600, 300] {
+            trips.measured(2, took * MS, healed);
+        }
+        assert_eq!(trips.scale(LEASE, healed), 1);
+        for calls in [1, 2] {
+            trips.measured(2, 300 * MS, healed + calls * 300 * MS);
+        }
+        assert_eq!(trips.scale(LEASE, healed + 600 * MS), 4, "a lasting delay counts");
+    }
+
+    #[test]
+    fn a_call_is_delayed_only_if_an_earlier_one_was_clearly_faster() {
+        for (samples, is_delayed) in [
+            (&[][..], false),
+            (&[900], false),
+            (&[2, 2, 42], false),
+            (&[280, 290, 300], false),
+            (&[2, 900, 2], false),
+            (&[2, 2, 43], true),
+            (&[2, 900, 900], true),
+        ] {
+            assert_eq!(after(samples, Instant::now()).was_delayed(2), is_delayed, "{samples:?}");
+        }
     }
 
     #[test]
