@@ -3,7 +3,11 @@
 //!
 //! One HTTP/2 connection carries many calls. On a slow link, a small call waits behind the queued
 //! data of a download, and by default Envoy and Linux each queue megabytes. These settings reduce
-//! that to a few hundred KiB. They do not limit the bytes in flight between the zones.
+//! that to a few hundred KiB.
+//!
+//! They also limit a connection's bytes in flight to two thirds of the send buffer, which is 2.8 MB by default. `TCP_NOTSENT_LOWAT` makes the
+//! writer wait after every few writes, and Linux wakes it only while a third of the buffer is free (`__sk_stream_is_writeable` in
+//! `include/net/sock.h`).
 
 use std::net::Ipv4Addr;
 
