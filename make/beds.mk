@@ -116,6 +116,6 @@ ifneq ($(ON),machines)
 	@$(from_last_release) CHECKS=upgrade $(BED)/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-upgrade/clusters
 endif
 
-# PROFILE=debug as for images.
-test-install: prerequisites envoy demo-programs ## test: install the last commit with cargo install --git, and run the demo with these programs
+# Each program is built alone, so many crates compile three times. The nightly run therefore takes PROFILE=debug; benchmarks run the release build.
+test-install: prerequisites envoy demo-programs ## test: install the last commit with cargo install --git, and run the demo with these programs | PROFILE=debug builds sooner; SLACK=n
 	@PROFILE=$(PROFILE) deploy/test-bed/installed.sh $(BIN) "$(envoy_bin)" $(TARGET)/installed

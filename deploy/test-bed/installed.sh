@@ -5,6 +5,7 @@
 #   installed.sh PROGRAMS ENVOY [OUT]        `make test-install` calls it; PROGRAMS is the folder of `demo`
 #
 # In:    the last commit of this repository; what is not committed is not installed. PROFILE=debug takes less time to build.
+#        SLACK=n multiplies the demo's time limits.
 # Out:   OUT/demo/report.json; exit 0 if every program names the commit that it is made of, and the demo succeeds.
 set -euo pipefail
 [ $# -ge 2 ] || { sed -n '2,/^set/s/^# \{0,1\}//p' "$0"; exit 2; }
@@ -31,10 +32,13 @@ away=$(mktemp -d "${TMPDIR:-/tmp}/ursa-installed.XXXXXX")
 trap 'rm -rf "$away"' EXIT
 cp "$out"/bin/* "$programs/demo" "$programs/echo-workload" "$away"
 cp "$envoy" "$away/envoy"
-# An empty folder lies over the repository, for the demo alone.
+# Empty folders hide the repository, and cargo's copy of it, from which the programs were compiled. Only the demo sees them.
 result=0
-unshare --map-root-user --mount bash -euc 'mount -t tmpfs none "$1"; cd "$2"; exec ./demo --check --envoy ./envoy --out out' \
-  demo "$repository" "$away" || result=$?
+# shellcheck disable=SC2016 # The inner shell expands them.
+unshare --map-root-user --mount bash -euc '
+  mount -t tmpfs none "$1"; mount -t tmpfs none "$2"; cd "$3"
+  exec ./demo --check --slack "$4" --envoy ./envoy --out out' \
+  demo "${CARGO_HOME:-$HOME/.cargo}/git" "$repository" "$away" "${SLACK:-1}" || result=$?
 rm -rf "$out/demo"
 cp -r "$away/out" "$out/demo"
 exit "$result"
