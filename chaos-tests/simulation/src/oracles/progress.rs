@@ -3,9 +3,11 @@
 //!   nodes have lengthened their timeouts.
 //! - There is an election, although neither the leader nor its majority had a fault.
 //!
-//! A leader counts only while a majority responds to it. While the voters change, a majority of both the old and the new set is needed. One
-//! exception is allowed: a node granted a vote just before its disk stalled, and causes an election by sending the vote once the disk works
-//! again.
+//! A leader counts only while a majority responds to it. While the voters change, a majority of both the old and the new set is needed. Two
+//! elections are allowed, because their cause is older than the leader:
+//! - A node granted a vote just before its disk stalled, and sends the vote once the disk works again.
+//! - A node got a pre-vote before the leader's first heartbeat arrived. A voter refuses pre-votes only after that heartbeat (openraft's
+//!   `Engine::handle_pre_vote_req`).
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -32,6 +34,8 @@ pub struct Sample {
     pub term: u64,
     /// Whether the node is the leader and a majority responds to it.
     pub leads: bool,
+    /// Whether the node knows a leader of its term.
+    pub knows_leader: bool,
     pub admitted: bool,
     /// Whether the node's disk fails, is slow or refuses writes, or did so until recently.
     pub ill: bool,
@@ -67,6 +71,8 @@ pub struct Rules {
     ill: BTreeMap<(u64, u32), Instant>,
     /// The last observed leader: its node ID, its term, and the time since which a majority has responded to it.
     leading: Option<(u64, u64, Instant)>,
+    /// The nodes that knew no leader in the last observation.
+    leaderless: BTreeSet<u64>,
     /// The largest factor by which any node has lengthened its timeouts since the group last had a leader.
     scale: u32,
     reported: bool,
@@ -81,6 +87,7 @@ impl Rules {
             terms: BTreeMap::new(),
             ill: BTreeMap::new(),
             leading: None,
+            leaderless: BTreeSet::new(),
             scale: 1,
             reported: false,
         }
@@ -122,6 +129,14 @@ impl Rules {
         since.zip(self.leading).is_some_and(|(since, (_, _, led))| since <= led)
     }
 
+    /// Whether this node may still receive a pre-vote that was granted before the leader's first heartbeat arrived. That is possible for
+    /// one round trip, which is shorter than the lease. A node that hears from the leader gives up its pre-vote.
+    fn may_have_pre_vote(&self, node: u64, now: Instant) -> bool {
+        let lease = Timings::default().election_max * self.scale;
+        let is_new = self.leading.is_some_and(|(_, _, led)| now.saturating_duration_since(led) < lease);
+        is_new && self.leaderless.contains(&node)
+    }
+
     /// Checks the next observation. Returns a description of the failure, if there is one.
     pub fn next(&mut self, now: Instant, observation: &Observation) -> Option<String> {
         self.look_at_disks(now, observation);
@@ -146,7 +161,7 @@ impl Rules {
         let disturbed = leader_group
             .filter(|group| self.groups.contains_key(group))
             .zip(rose)
-            .filter(|(_, (node, _))| !self.may_come_late(*node))
+            .filter(|(_, (node, _))| !self.may_come_late(*node) && !self.may_have_pre_vote(*node, now))
             .map(|(group, (node, term))| {
                 let ids: Vec<u64> = group.iter().map(|(id, _)| *id).collect();
                 format!("node {node} goes to term {term} although a leader and its majority {ids:?} were not disturbed")
@@ -164,6 +179,8 @@ impl Rules {
             Some((last, of, since)) if (last, of) == (id, term) => (id, term, since),
             _ => (id, term, now),
         });
+        let leaderless = observation.nodes.iter().filter(|(_, sample)| !sample.knows_leader);
+        self.leaderless = leaderless.map(|(id, _)| *id).collect();
         if disturbed.is_some() {
             return disturbed;
         }
@@ -204,6 +221,7 @@ fn sample(world: &World, running: &Running) -> Sample {
         process: running.process.number,
         term: status.term,
         leads: status.role == Role::Leader && status.quorum,
+        knows_leader: status.leader.is_some(),
         admitted: status.admitted,
         ill: !world.is_disk_well(running.process.node),
         voters: status.voters,
@@ -289,12 +307,29 @@ mod tests {
         assert_eq!(judge(before().chain(calm()).chain([late])).len(), 1);
     }
 
+    #[test]
+    fn only_a_node_that_has_not_heard_of_a_new_leader_may_replace_it() {
+        // Node 1 leads term 2 for `led` observations, and then node 2 goes to term 3.
+        let findings = |led, knows_leader| {
+            let mut new = shot(Some(1), 2, &ALL);
+            new.nodes.get_mut(&2).unwrap().knows_leader = knows_leader;
+            let mut replaced = new.clone();
+            replaced.nodes.get_mut(&2).unwrap().term = 3;
+            let before = std::iter::repeat_n(shot(None, 1, &ALL), 15);
+            judge(before.chain(std::iter::repeat_n(new, led)).chain([replaced])).len()
+        };
+        assert_eq!(findings(4, false), 0);
+        assert_eq!(findings(4, true), 1, "it has heard of the leader");
+        assert_eq!(findings(5, false), 1, "the leader is older than a lease");
+    }
+
     fn shot(leader: Option<u64>, term: u64, links: &[(u64, u64)]) -> Observation {
         let nodes = (1..=3).map(|id| {
             let sample = Sample {
                 process: 1,
                 term,
                 leads: leader == Some(id),
+                knows_leader: leader.is_some(),
                 admitted: true,
                 ill: false,
                 voters: vec![BTreeSet::from([1, 2, 3])],

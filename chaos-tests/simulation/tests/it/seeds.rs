@@ -116,6 +116,13 @@ fn a_failed_transfer_does_not_end_a_later_term() {
     assert!(report.done.returned > 0, "the seed no longer has this fault");
 }
 
+/// In this seed, a restarted group splits its vote. The loser gets a pre-vote 2 ms before the winner is elected, and replaces the winner.
+#[test]
+fn a_pre_vote_that_crosses_the_first_heartbeat_loses_no_write() {
+    let report = batch(2947..2948, 12, 1).one(2947);
+    assert!(report.is_good(), "{}", failure(&report, 12));
+}
+
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let seeds = 1001..1009;
