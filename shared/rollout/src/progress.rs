@@ -161,7 +161,8 @@ impl Calls {
             _ => rollout.status.wave_started(),
         };
         let sample = Statistics::of(rollout, zones).since(since, now).await;
-        scope.note_baked(seconds(since, now));
+        let age = seconds(since, now);
+        scope.note_baked(age);
         scope.follow(&baseline.wave);
         scope.follow(&sample);
         let scope = &scope;
@@ -174,7 +175,7 @@ impl Calls {
             before: &baseline,
             now: &sample,
         };
-        let findings = comparison.findings(&gates(rollout, &sample, seconds(since, now)));
+        let findings = comparison.findings(&gates(rollout, &sample, age));
         // Normal failure rates differ between pairs of caller and callee. So take the baseline only from the pairs that have calls now.
         let earlier = sample
             .edges
@@ -190,7 +191,8 @@ impl Calls {
             before: figures(&before, Exposure::has_changes),
             without: figures(&sample, |exposure| exposure == Exposure::Later),
             findings: findings.into_iter().take(FINDINGS).map(|finding| finding.text).collect(),
-            missing: sample.missing,
+            // In the first second, only the baseline has asked the zones.
+            missing: if age == 0 { baseline.wave.missing } else { sample.missing },
         }
     }
 }

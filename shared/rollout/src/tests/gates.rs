@@ -75,6 +75,19 @@ fn of_60_good_changes_59_succeed() {
 }
 
 #[test]
+fn the_progress_names_a_zone_without_statistics_from_the_first_second() {
+    let mut mesh = started(1, USUAL, USUAL);
+    mesh.offline.insert("north");
+    for second in 0..5 {
+        let (rollout, catalog) = (mesh.rollout().unwrap(), mesh.catalog());
+        let progress = Progress::of(&rollout.resource, &catalog, Some(&mesh), mesh.now());
+        let missing = progress.now_or_never().unwrap().calls.unwrap().missing;
+        assert_eq!(Vec::from_iter(missing.iter().map(|one| &one.zone)), ["north"], "second {second}");
+        mesh.pass(1);
+    }
+}
+
+#[test]
 fn the_reason_names_the_calls_and_the_numbers() {
     let mut mesh = started(1, Calls { failed: 0.0, ..USUAL }, Calls { failed: 0.5, ..USUAL });
     mesh.pass(8);
