@@ -156,9 +156,7 @@ impl Tester {
     /// Ends every disturbance, and deletes the random policies. With `recover`, `ursactl check` must then lose all warnings by itself.
     pub async fn calm_down(&mut self, recover: bool) -> anyhow::Result<()> {
         let watch = self.watch(|_| true).await;
-        if let Some(OpenRollout { name, .. }) = &self.rollout {
-            self.run(GLOBAL, &format!("rollout abort {name}"), &[]).await?;
-        }
+        self.command_rollout("abort").await?;
         self.follow().await?;
         for zone in self.model.drained.clone() {
             self.run(GLOBAL, &format!("zone undrain {zone} --now"), &[]).await?;
@@ -314,15 +312,9 @@ impl Tester {
 
     async fn move_rollout(&mut self) -> anyhow::Result<()> {
         let watch = self.watch(|_| true).await;
-        if let Some(OpenRollout { name, .. }) = &self.rollout {
-            let command = format!(
-                "rollout {} {name}",
-                pick(&mut self.rng, &["promote", "promote", "promote --all", "abort"])
-            );
-            // A rollout ends by itself once an earlier step has left its remaining waves nothing to change.
-            let problem = self.attempt(GLOBAL, &command, &[]).await?;
-            let problem = problem.filter(|problem| !problem.contains("changes no proxy"));
-            self.tally.record(Judge::Programs, format!("`ursactl {command}`"), problem);
+        if self.rollout.is_some() {
+            let verb = pick(&mut self.rng, &["promote", "promote", "promote --all", "abort"]);
+            self.command_rollout(verb).await?;
         } else {
             let changes = [random_change(&mut self.rng, &self.model, &[GLOBAL])].into();
             let waves = ZONES.sample(&mut self.rng, 2).copied().collect();
@@ -331,6 +323,19 @@ impl Tester {
         }
         self.let_wave_bake(1).await?;
         self.judge(watch, Promise::KeepsCalls).await
+    }
+
+    /// Runs `ursactl rollout VERB` for the open rollout, if there is one.
+    async fn command_rollout(&mut self, verb: &str) -> anyhow::Result<()> {
+        let Some(OpenRollout { name, .. }) = &self.rollout else {
+            return Ok(());
+        };
+        let command = format!("rollout {verb} {name}");
+        // A rollout ends by itself once an earlier step has left its remaining waves nothing to change.
+        let problem = self.attempt(GLOBAL, &command, &[]).await?;
+        let problem = problem.filter(|problem| !problem.contains("changes no proxy"));
+        self.tally.record(Judge::Programs, format!("`ursactl {command}`"), problem);
+        Ok(())
     }
 
     /// Waits until a wave of the open rollout has baked for more than `seconds`, or the rollout no longer runs.
