@@ -376,17 +376,18 @@ impl Status {
     }
 }
 
+/// Lists the waves to which the global sends the changes. A zone may not have them yet: the summary names the zones that the wave waits for.
 fn waves(now: &ursa_rollout::Progress) -> Table {
-    let mut table = Table::new(["WAVE", "ZONES", "HAS THE CHANGES"]);
+    let mut table = Table::new(["WAVE", "ZONES", "GETS THE CHANGES"]);
     for (number, zones) in (1..).zip(&now.waves) {
-        let has = match (now.phase, number <= now.wave) {
+        let gets = match (now.phase, number <= now.wave) {
             (Phase::Succeeded, _) | (Phase::Running | Phase::Paused, true) => "yes",
             (_, true) if now.is_upgrade && number < now.wave => "yes",
             (_, true) if now.is_upgrade => "stopped",
             (_, true) => "not any more",
             (_, false) => "no",
         };
-        table.row([number.to_string().into(), Cell::from(zones), has.into()]);
+        table.row([number.to_string().into(), Cell::from(zones), gets.into()]);
     }
     table
 }
