@@ -237,7 +237,13 @@ def empty_zone(plane: Plane) -> Iterator[Path]:
         config = {
             "zone": "spare",
             "data_dir": f"{folder}/data",
-            "global": {"addresses": [f"grpcs://{plane.host}:5685"], "ca_file": str(GLOBAL_CA), "token_file": f"{folder}/token"},
+            "global": {
+                "addresses": [f"grpcs://{plane.host}:5685"],
+                "ca_file": str(GLOBAL_CA),
+                "token_file": f"{folder}/token",
+                # A kit would bring back the policies that the zone must lose.
+                "recovery_kit": False,
+            },
             **{part: {"address": f"127.0.9.1:{port}"} for part, port in (("api", 5682), ("dp_server", 5678), ("diagnostics", 5680))},
         }
         (folder / "config.yaml").write_text(json.dumps(config))
