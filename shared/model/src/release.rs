@@ -16,16 +16,18 @@ impl Release {
     pub const V0_4: Self = Self(0, 4);
     pub const V0_5: Self = Self(0, 5);
     pub const V0_6: Self = Self(0, 6);
+    pub const V0_7: Self = Self(0, 7);
     /// The release of this build.
-    pub const CURRENT: Self = Self::V0_6;
+    pub const CURRENT: Self = Self::V0_7;
     /// All releases with their feature levels, oldest first. A release that adds a kind, a value or a protecting field needs a new level.
-    const LEVELS: [(Self, u32); 6] = [
+    const LEVELS: [(Self, u32); 7] = [
         (Self::V0_1, 1),
         (Self::V0_2, 1),
         (Self::V0_3, 1),
         (Self::V0_4, 1),
         (Self::V0_5, 2),
         (Self::V0_6, 3),
+        (Self::V0_7, 3),
     ];
 
     /// Returns all releases up to that of this build, oldest first.

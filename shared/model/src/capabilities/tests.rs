@@ -60,7 +60,7 @@ fn each_line_names_a_release_and_a_release_that_adds_protection_has_its_own_leve
         let before = Release::all().rfind(|release| *release < capability.since).unwrap();
         assert!(capability.since.level() > before.level(), "{capability} needs a new feature level");
     }
-    assert_eq!([1, 2, 3].map(Release::of_level), [Release::V0_4, Release::V0_5, Release::V0_6]);
+    assert_eq!([1, 2, 3].map(Release::of_level), [Release::V0_4, Release::V0_5, Release::V0_7]);
 }
 
 #[test]

@@ -79,7 +79,7 @@ pub struct OutlierDetection {
     /// How long an ejection lasts. It is multiplied by the number of the endpoint's consecutive ejections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_ejection_time: Option<GoDuration>,
-    /// Maximum percentage of endpoints that may be ejected, 0 to 100.
+    /// Maximum percentage of endpoints that may be ejected, 0 to 100. Default 10, which ejects none of fewer than ten endpoints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_ejection_percent: Option<u32>,
     /// Counts failed connections, resets and timeouts separately from error responses.
