@@ -87,7 +87,7 @@ codes! {
     PlainText "plain-text" Failures, "Calls without mutual TLS get past permissions";
     NamespaceUnlocked "namespace-unlocked" Never(ADVICE), "A namespace lets all callers in, between `ursactl add` and `ursactl lock`";
     SpiffeIds "spiffe-ids" Never(ADVICE), "Several workloads share an identity";
-    NoEffect "no-effect" Never(ADVICE), "A policy needs HTTP at a TCP port, or a guard selects no proxy";
+    NoEffect "no-effect" Never(ADVICE), "A policy needs HTTP at a TCP port, a guard selects no proxy, or a circuit breaker can eject nothing";
     ReachableBackends "reachable-backends" Never(ADVICE), "A reachable backend matches no service";
     Destinations "destinations" Never(ADVICE), "Sidecars of a large mesh hold all services";
     Labels "labels" Never(ADVICE), "A label is unknown or misplaced";

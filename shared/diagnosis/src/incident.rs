@@ -291,7 +291,9 @@ fn explain_alone(
             format!("Start it. {why}"),
         );
     } else if let Some(instance) = service.and_then(|service| instances::culprit(incident, service, evidence)) {
-        let advice = format!("Restart it, or let a MeshCircuitBreaker eject it; `ursactl describe proxy {instance}` shows its state");
+        let advice = format!(
+            "Restart it, or let a MeshCircuitBreaker with `maxEjectionPercent: 50` eject it; `ursactl describe proxy {instance}` shows its state"
+        );
         incident.explain(Blame::Instance, &format!("only the instance {instance} fails"), advice);
     } else if incident.alarm.what == Kind::Slow {
         let reason = "no configuration change matches, so the application or its machine is slow";

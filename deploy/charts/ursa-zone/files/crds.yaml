@@ -2823,7 +2823,9 @@ spec:
                                 A duration such as 15s.
                               type: string
                             maxEjectionPercent:
-                              description: Maximum percentage of endpoints that may be ejected, 0 to 100.
+                              description: >-
+                                Maximum percentage of endpoints that may be ejected, 0 to 100. Default 10,
+                                which ejects none of fewer than ten endpoints.
                               type: integer
                             splitExternalAndLocalErrors:
                               description: Counts failed connections, resets and timeouts separately from error responses.
@@ -2985,7 +2987,9 @@ spec:
                                 A duration such as 15s.
                               type: string
                             maxEjectionPercent:
-                              description: Maximum percentage of endpoints that may be ejected, 0 to 100.
+                              description: >-
+                                Maximum percentage of endpoints that may be ejected, 0 to 100. Default 10,
+                                which ejects none of fewer than ten endpoints.
                               type: integer
                             splitExternalAndLocalErrors:
                               description: Counts failed connections, resets and timeouts separately from error responses.
@@ -3147,7 +3151,9 @@ spec:
                                 A duration such as 15s.
                               type: string
                             maxEjectionPercent:
-                              description: Maximum percentage of endpoints that may be ejected, 0 to 100.
+                              description: >-
+                                Maximum percentage of endpoints that may be ejected, 0 to 100. Default 10,
+                                which ejects none of fewer than ten endpoints.
                               type: integer
                             splitExternalAndLocalErrors:
                               description: Counts failed connections, resets and timeouts separately from error responses.

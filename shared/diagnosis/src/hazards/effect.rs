@@ -32,7 +32,8 @@ pub(super) const OF_HTTP: [Kind; 5] = [
     Kind::MeshTimeout,
 ];
 
-fn active(resource: &Resource) -> Option<Policy> {
+/// Parses a policy that is in force. Returns `None` for a shadow policy, and for a resource that is no policy.
+pub(super) fn active(resource: &Resource) -> Option<Policy> {
     let is_active = resource.kind().descriptor().policy.is_some() && !is_shadow(resource);
     is_active.then(|| Policy::parse(Arc::new(resource.clone())).ok())?
 }

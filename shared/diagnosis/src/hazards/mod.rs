@@ -13,6 +13,7 @@ use crate::{Evidence, Finding, Subject, Verdict};
 
 mod authorization;
 mod effect;
+mod ejection;
 mod identities;
 mod ingress;
 mod passthrough;
@@ -40,7 +41,12 @@ const GUARDS: [Kind; 3] = [Kind::MeshJWT, Kind::MeshTrafficPermission, Kind::Mes
 /// Returns the hazards of a resource, which may differ from its stored version. Each message begins with the path of a field. A finding with
 /// [`Verdict::Ok`] does no harm yet, so only the resource's author is told.
 pub fn of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
-    [harm_of(resource, survey), effect::without_http(resource, survey)].concat()
+    [
+        harm_of(resource, survey),
+        effect::without_http(resource, survey),
+        ejection::without_effect(resource, survey),
+    ]
+    .concat()
 }
 
 fn harm_of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
@@ -138,6 +144,9 @@ pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 4] {
         ids.extend(of_kind(Kind::MeshIdentity));
         for stored in effect::OF_HTTP.into_iter().flat_map(|kind| survey.list(kind)) {
             idle.extend(with_title(effect::without_http(&stored, &survey), &stored, &survey));
+        }
+        for stored in survey.list(Kind::MeshCircuitBreaker) {
+            idle.extend(with_title(ejection::without_effect(&stored, &survey), &stored, &survey));
         }
         for stored in GUARD_KINDS.into_iter().flat_map(|kind| survey.list(kind)) {
             idle.extend(with_title(

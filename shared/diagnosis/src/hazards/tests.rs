@@ -2,6 +2,7 @@
 
 mod bypasses;
 mod effects;
+mod ejection;
 mod identities;
 
 use serde_json::{Value, json};

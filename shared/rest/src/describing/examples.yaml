@@ -75,7 +75,7 @@ spec:
     - targetRef: {kind: MeshService, labels: {kuma.io/display-name: backend}}
       default:
         connectionLimits: {maxConnections: 100, maxPendingRequests: 50}
-        outlierDetection: {interval: 5s, baseEjectionTime: 30s, detectors: {totalFailures: {consecutive: 5}}}
+        outlierDetection: {interval: 5s, baseEjectionTime: 30s, maxEjectionPercent: 50, detectors: {totalFailures: {consecutive: 5}}}
 ---
 type: MeshExternalService
 mesh: default
