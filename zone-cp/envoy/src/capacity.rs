@@ -15,7 +15,7 @@ use crate::plan::{
 const MIB: u32 = 1 << 20;
 /// The window within a zone. It allows 4 Gbit/s at a round trip of 1 ms.
 const NEAR_WINDOW: u32 = MIB;
-/// The largest body that a sidecar keeps for a retry at an `http` port. Envoy's default is the buffer of the connection, which is too small.
+/// The largest body that a sidecar keeps for a retry. Envoy's default is the buffer of the connection, or the window of the stream.
 pub(crate) const RETRIED_BODY: u64 = 1 << 20;
 /// Number of full windows of a listener that equal the proxy's memory.
 const WINDOWS_IN_MEMORY: u64 = 128;

@@ -137,6 +137,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
             tls_inspector: !is_plain,
             crosses_zones: builder.has_edge_socket_options,
             has_short_queue: false,
+            closes_stalled_readers: false,
             logs_outside: false,
             first_bytes: None,
             pipe: None,

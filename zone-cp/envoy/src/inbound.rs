@@ -21,7 +21,7 @@ use super::{
     names,
     plan::{
         Cluster, Extension, Listener, RouteConfig, Socket, Target,
-        cluster::{Leg, Members, UpstreamHttp},
+        cluster::{HttpVersion, Leg, Members, UpstreamHttp},
         listener::{Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy},
         permission::Permissions,
         route::{Action, Forward, HeaderEdits, PathMatch, Route, RouteMatch},
@@ -81,6 +81,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     if builder.is_unlisted(inbound) && made.chain.tls.is_some() {
         made.is_open = policy::mesh_tls::takes_plain_text(builder.matched, dataplane, Some(&section));
     }
+    made.separate_logins(builder.has_peer_defaults);
     made.cluster.source = to_application;
     made.cluster.leg = Some(Leg::ToApplication);
     let ports = dataplane
@@ -110,6 +111,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
         tls_inspector,
         crosses_zones: true,
         has_short_queue: false,
+        closes_stalled_readers: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,
@@ -191,7 +193,7 @@ pub(super) fn made_for(matched: &Matched, section: &str, way: InboundTarget) -> 
             ..FilterChain::new(handler)
         },
         cluster,
-        routes: protocol.map(|_| routes(&name, &callers)),
+        routes: protocol.map(|protocol| routes(&name, &callers, protocol.version())),
         sni,
         is_open: false,
         at_gateway: matched.gateway.is_some(),
@@ -309,7 +311,8 @@ fn tags(dataplane: &Parsed<Dataplane>, name: &str) -> std::collections::BTreeMap
 }
 
 /// Builds one route for each caller that some policy names, followed by one for all other requests.
-fn routes(name: &str, callers: &[&Match]) -> RouteConfig {
+fn routes(name: &str, callers: &[&Match], version: HttpVersion) -> RouteConfig {
+    let is_http2 = version == HttpVersion::Http2;
     let route = |caller: Option<&Match>| Route {
         name: ROUTE.into(),
         matcher: RouteMatch {
@@ -321,6 +324,8 @@ fn routes(name: &str, callers: &[&Match]) -> RouteConfig {
                 cluster: name.into(),
                 weight: 1,
             }],
+            retry: is_http2.then(encode::defaults::refused_stream_retries),
+            buffer_limit: is_http2.then_some(crate::capacity::RETRIED_BODY),
             ..Forward::default()
         })),
         request_headers: HeaderEdits::default(),

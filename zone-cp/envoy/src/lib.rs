@@ -105,6 +105,13 @@ impl Generator for Encoder {
         add_dynamic_config_listener(self, snapshot, workdir);
     }
 
+    fn add_bootstrap_defaults(&self, bootstrap: &mut serde_json::Value, counts_early_resets: bool) {
+        encode::defaults::runtime(&mut bootstrap["layered_runtime"]["layers"][0]["static_layer"], counts_early_resets);
+        if let Some(clusters) = bootstrap["static_resources"]["clusters"].as_array_mut() {
+            clusters.push(encode::lingering::timer_cluster());
+        }
+    }
+
     fn inbound_warnings(&self, dataplane: &Dataplane) -> Vec<String> {
         inbound::without_application(dataplane)
     }
@@ -178,6 +185,7 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
         ports: None,
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
         capacity: stream.and_then(|stream| stream.capacity),
+        has_peer_defaults: stream.is_some_and(|stream| stream.has_peer_defaults),
         has_socket_options: stream.is_some_and(|stream| stream.has_socket_options),
         has_edge_socket_options: stream.is_some_and(|stream| stream.has_edge_socket_options),
         delays_tcp_routes: stream.is_some_and(|stream| stream.delays_tcp_routes),
@@ -243,6 +251,8 @@ struct Builder<'a> {
     outbounds: Option<Source>,
     /// The memory and open files with which the proxy's Envoy started.
     capacity: Option<ursa_zone_world::proxy::Capacity>,
+    /// Whether the proxy's listeners get the defaults for their kind of peer.
+    has_peer_defaults: bool,
     /// Whether the proxy's listeners may get socket options.
     has_socket_options: bool,
     /// Whether the listeners of a gateway or an egress get socket options too.
@@ -333,6 +343,9 @@ impl Builder<'_> {
         self.decide_at_handshake(name, &mut listener);
         if let Some(capacity) = self.capacity {
             capacity::fit_listener(capacity, &mut listener);
+        }
+        if self.has_peer_defaults {
+            listener.set_peers();
         }
         if self.plan.listeners.contains_key(name) {
             self.plan.warn(format!("{name} is left out: another listener has this name"));

@@ -178,6 +178,7 @@ fn redirected(
             pipe: None,
             crosses_zones: direction == Direction::Inbound,
             has_short_queue: false,
+            closes_stalled_readers: false,
             logs_outside: direction == Direction::Outbound && builder.has_call_log,
             socket: Socket { ip, port },
             source: Source::Redirected,

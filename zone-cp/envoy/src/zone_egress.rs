@@ -104,6 +104,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
         tls_inspector: true,
         crosses_zones: builder.has_edge_socket_options,
         has_short_queue: false,
+        closes_stalled_readers: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,
@@ -144,6 +145,7 @@ fn chain(
     };
     let mut made = inbound::made_for(builder.matched, section, way);
     policy::outside(builder.matched, to, &mut made);
+    made.separate_logins(builder.has_peer_defaults);
     // Policies can select one listener of an egress, so each listener needs its own routes.
     let mut listeners = builder.dataplane.spec.networking.listeners.iter();
     let is_first = listeners

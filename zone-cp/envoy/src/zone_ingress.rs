@@ -176,6 +176,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, instance: &str, i
         tls_inspector: true,
         crosses_zones: true,
         has_short_queue: false,
+        closes_stalled_readers: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

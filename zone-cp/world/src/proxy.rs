@@ -171,6 +171,9 @@ pub struct NewStream {
     pub binds_outbounds: bool,
     /// The proxy's resources. `None` if a control plane of 0.5 or older started its Envoy.
     pub capacity: Option<Capacity>,
+    /// Whether the proxy's listeners get the defaults for their kind of peer. They need a bootstrap that matches them, and a changed listener
+    /// closes its connections. So this value is fixed when Envoy starts.
+    pub has_peer_defaults: bool,
     /// Whether the proxy's listeners get socket options. Envoy rejects a change to the socket options of a running listener, so this value
     /// is fixed when Envoy starts.
     pub has_socket_options: bool,

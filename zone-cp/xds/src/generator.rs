@@ -33,6 +33,10 @@ pub trait Generator: Send + Sync + 'static {
     /// `workdir` is the working directory of `kuma-dp`.
     fn add_dynamic_config_listener(&self, snapshot: &mut ProxySnapshot, workdir: &str);
 
+    /// Adds what the proxy's configurations need in its bootstrap: runtime values in the first layer, and static clusters. With
+    /// `counts_early_resets`, the whole Envoy keeps its protection against rapid resets.
+    fn add_bootstrap_defaults(&self, bootstrap: &mut serde_json::Value, counts_early_resets: bool);
+
     /// Returns warnings about inbounds that get no listener because no application can listen at their address.
     fn inbound_warnings(&self, dataplane: &Dataplane) -> Vec<String>;
 }

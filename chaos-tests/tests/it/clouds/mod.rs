@@ -1,6 +1,7 @@
 //! Tests Ursa with default settings over links like those between clouds. The tests check results only; `make bench-clouds` measures times.
 mod calls;
 mod control_plane;
+mod endings;
 mod hidden;
 mod options;
 mod overload;

@@ -55,7 +55,7 @@ async fn admin(clouds: &Clouds, proxy: &str, path: &str) -> String {
 }
 
 /// Sums the statistics of an Envoy whose names contain `name`.
-async fn stat(clouds: &Clouds, proxy: &str, name: &str) -> u64 {
+pub(super) async fn stat(clouds: &Clouds, proxy: &str, name: &str) -> u64 {
     let text = admin(clouds, proxy, &format!("/stats?filter={name}")).await;
     text.lines().filter_map(|line| line.rsplit_once(": ")?.1.parse::<u64>().ok()).sum()
 }

@@ -13,7 +13,7 @@ use envoy_types::{
                 },
             },
             core::v3::{
-                BindConfig, Http1ProtocolOptions, Http2ProtocolOptions, HttpProtocolOptions as Common, KeepaliveSettings, TransportSocket,
+                BindConfig, Http2ProtocolOptions, HttpProtocolOptions as Common, KeepaliveSettings, TransportSocket,
                 transport_socket::ConfigType,
             },
             endpoint::v3::{
@@ -38,12 +38,12 @@ use ursa_zone_world::addresses::Socket;
 use super::{
     balancer,
     common::{address, ads, duration, ip_and_port, mesh_tls, pipe, uint},
-    crossing, health_check, limits, on_demand, outside, retry_budget, retry_marks,
+    crossing, defaults, health_check, on_demand, outside, retry_budget, retry_marks,
 };
 use crate::plan::{
     Cluster, TextMatch,
     balancer::Balancer,
-    circuit_breaker::{CircuitBreakerConf, Outliers},
+    circuit_breaker::Outliers,
     cluster::{HttpVersion, Leg, Members, UpstreamHttp, UpstreamTls},
     endpoint::PLAIN_TEXT,
 };
@@ -129,7 +129,7 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
         }),
         connect_timeout: Some(duration(cluster.connect_timeout)),
         per_connection_buffer_limit_bytes: (cluster.members == Members::Eds).then(|| uint(crossing::QUEUE)),
-        circuit_breakers: Some(limits::circuit_breakers(&cluster.breaker)),
+        circuit_breakers: Some(defaults::circuit_breakers(&cluster.breaker)),
         outlier_detection: cluster.breaker.outliers.as_ref().map(outliers),
         common_lb_config: load_balancing(cluster),
         health_checks: cluster
@@ -139,11 +139,7 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             .collect(),
         // Without this, Envoy keeps sending to a removed host for as long as it passes health checks.
         ignore_health_on_host_removal: cluster.check.is_some(),
-        typed_extension_protocol_options: cluster
-            .http
-            .as_ref()
-            .map(|plan| http(name, plan, &cluster.breaker))
-            .unwrap_or_default(),
+        typed_extension_protocol_options: cluster.http.as_ref().map(|plan| http(name, plan, cluster)).unwrap_or_default(),
         transport_socket: cluster
             .tls
             .as_ref()
@@ -246,12 +242,10 @@ fn outliers(plan: &Outliers) -> OutlierMessage {
     }
 }
 
-fn http(name: &str, plan: &UpstreamHttp, breaker: &CircuitBreakerConf) -> HashMap<String, envoy_types::pb::google::protobuf::Any> {
+fn http(name: &str, plan: &UpstreamHttp, cluster: &Cluster) -> HashMap<String, envoy_types::pb::google::protobuf::Any> {
+    let breaker = &cluster.breaker;
     let protocol = match plan.version {
-        HttpVersion::Http1 => ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions {
-            enable_trailers: true,
-            ..Http1ProtocolOptions::default()
-        }),
+        HttpVersion::Http1 => ProtocolConfig::HttpProtocolOptions(defaults::http1()),
         HttpVersion::Http2 => ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions {
             connection_keepalive: plan.pings.map(|pings| KeepaliveSettings {
                 interval: Some(duration(pings.interval)),
@@ -259,7 +253,7 @@ fn http(name: &str, plan: &UpstreamHttp, breaker: &CircuitBreakerConf) -> HashMa
                 connection_idle_interval: pings.after_idle.map(duration),
                 ..KeepaliveSettings::default()
             }),
-            ..limits::http2_client(Some(plan.window))
+            ..defaults::http2_client(cluster, plan.window)
         }),
     };
     let has_budget = breaker.budget.limits_answers && breaker.limits.max_retries.is_none();

@@ -1,13 +1,11 @@
 //! Encodes the settings that a gateway's listeners have in addition to a sidecar's.
 //! Source: Envoy, "Configuring Envoy as an edge proxy", <https://www.envoyproxy.io/docs/envoy/latest/configuration/best_practices/edge>.
 
-use std::time::Duration;
-
 use envoy_types::{
     pb::envoy::{
         config::{
             core::v3::{
-                Http2ProtocolOptions, Http3ProtocolOptions, HttpProtocolOptions, TransportSocket, address::Address,
+                Http3ProtocolOptions, HttpProtocolOptions, TransportSocket, address::Address,
                 http_protocol_options::HeadersWithUnderscoresAction, socket_address::Protocol, transport_socket,
             },
             listener::v3::{Listener, ListenerFilter, QuicProtocolOptions, UdpListenerConfig, listener_filter},
@@ -29,21 +27,14 @@ use envoy_types::{
     util::pack_any,
 };
 
-use super::common::{boolean, duration, sds, uint};
+use super::{
+    common::{boolean, duration, sds, uint},
+    defaults::{GATEWAY_BUFFER, SLOW_CLIENT},
+};
 use crate::plan::gateway::{Carried, PublicHttp, PublicTls, Transport};
 
-/// Buffer limit of one connection, in bytes.
-const CONNECTION_BUFFER: u32 = 32 * 1024;
-/// The HTTP/2 stream window. An upload moves at most one window per round trip, which gives 10 MB/s at 100 ms.
-const STREAM_WINDOW: u32 = 1024 * 1024;
-const CONNECTION_WINDOW: u32 = 2 * STREAM_WINDOW;
-const MAX_STREAMS: u32 = 100;
-/// Timeout of the TLS handshake. It is also the timeout for receiving the request headers, unless a MeshTimeout sets another one.
-const SLOW_CLIENT: Duration = Duration::from_secs(10);
-const IDLE_CONNECTION: Duration = Duration::from_secs(3600);
-
 pub(super) fn listener(mut message: Listener, transport: Transport) -> Listener {
-    message.per_connection_buffer_limit_bytes = Some(uint(CONNECTION_BUFFER));
+    message.per_connection_buffer_limit_bytes = Some(uint(GATEWAY_BUFFER));
     if transport == Transport::Quic {
         if let Some(Address::SocketAddress(socket)) = message.address.as_mut().and_then(|address| address.address.as_mut()) {
             socket.protocol = Protocol::Udp.into();
@@ -133,19 +124,9 @@ pub(super) fn manager(message: HttpConnectionManager, plan: &PublicHttp) -> Http
         path_with_escaped_slashes_action: escaped_slashes.into(),
         strip_trailing_host_dot: true,
         server_header_transformation: ServerHeaderTransformation::PassThrough.into(),
-        request_headers_timeout: message.request_headers_timeout.or(Some(duration(SLOW_CLIENT))),
         common_http_protocol_options: Some(HttpProtocolOptions {
-            idle_timeout: Some(duration(IDLE_CONNECTION)),
             headers_with_underscores_action: underscores.into(),
-            ..HttpProtocolOptions::default()
-        }),
-        // Leave `allow_connect` off, so that browsers open WebSockets over HTTP/1.1. Over HTTP/2
-        // they send no `sec-websocket-key`, which services need.
-        http2_protocol_options: Some(Http2ProtocolOptions {
-            max_concurrent_streams: Some(uint(MAX_STREAMS)),
-            initial_stream_window_size: Some(uint(STREAM_WINDOW)),
-            initial_connection_window_size: Some(uint(CONNECTION_WINDOW)),
-            ..Http2ProtocolOptions::default()
+            ..message.common_http_protocol_options.unwrap_or_default()
         }),
         ..message
     }

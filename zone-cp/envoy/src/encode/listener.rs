@@ -11,10 +11,7 @@ use envoy_types::{
                     AccessLog as LogMessage, AccessLogFilter, ExtensionFilter, access_log, access_log_filter::FilterSpecifier,
                     extension_filter,
                 },
-                core::v3::{
-                    BackoffStrategy, Http1ProtocolOptions, Http2ProtocolOptions, HttpProtocolOptions, TrafficDirection, TransportSocket,
-                    transport_socket,
-                },
+                core::v3::{BackoffStrategy, TrafficDirection, TransportSocket, transport_socket},
                 listener::v3::{
                     Filter, FilterChain as ChainMessage, FilterChainMatch, Listener as Message, ListenerFilter, filter, listener_filter,
                 },
@@ -56,8 +53,8 @@ use ursa_model::kind::mesh_trace::Tag;
 use super::{
     call_log, caller, choice,
     cluster::ALPN,
-    common::{address, ads, boolean, duration, mesh_tls, metadata, range, text, uint},
-    gateway, guard_slot, handshake, on_demand, outcomes, rbac,
+    common::{address, ads, boolean, duration, mesh_tls, metadata, range, uint},
+    connection_filters, defaults, gateway, guard_slot, handshake, on_demand, outcomes, rbac,
 };
 use crate::plan::{
     Listener, Target, TextMatch,
@@ -68,14 +65,6 @@ use crate::plan::{
 /// ranges, which Envoy rejects on a machine without IPv6. Source: Kuma, `KnownInternalCIDRs` in
 /// `pkg/config/app/kuma-cp/config.go`.
 const INTERNAL: [(&str, u32); 4] = [("10.0.0.0", 8), ("192.168.0.0", 16), ("172.16.0.0", 12), ("127.0.0.1", 32)];
-
-/// Protocol upgrades that Envoy should ignore. A client offers them with an ordinary request, and a
-/// server may ignore the offer (RFC 9110, 7.8), but by default Envoy answers 403. Envoy removes
-/// `h2c` by itself.
-const OFFERED_UPGRADES: [&str; 2] = ["TLS/", "HTTP/"];
-
-/// The default host for an HTTP/1.0 request without a `Host` header. Routes and applications see this value.
-const HOST_OF_HTTP_1_0: &str = "localhost";
 
 /// How long Envoy waits for a connection's first bytes to detect the protocol. After this time, the connection counts as neither TLS nor
 /// HTTP. On a port with protocol detection, this also delays calls to a mesh service whose server speaks first.
@@ -95,6 +84,7 @@ pub(super) fn encode(name: &str, listener: &Listener) -> Message {
         }
         .into(),
         per_connection_buffer_limit_bytes: listener.has_short_queue.then(|| uint(super::crossing::QUEUE)),
+        per_connection_buffer_high_watermark_timeout: listener.closes_stalled_readers.then(|| duration(defaults::STALLED_READER)),
         enable_reuse_port: Some(boolean(false)),
         bind_to_port: (listener.source == Source::HandedOver).then(|| boolean(false)),
         use_original_dst: (listener.source == Source::Redirected).then(|| boolean(true)),
@@ -204,7 +194,8 @@ pub(super) fn tls(plan: &DownstreamTls) -> TransportSocket {
 }
 
 pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
-    let mut filters = Vec::new();
+    // This filter comes first, so that it also sees the requests that a guard refuses.
+    let mut filters = Vec::from_iter(http.peer.map(|_| connection_filters::filter(http.separates_logins)));
     if http.deny_by_default {
         filters.push(http_filter("envoy.filters.http.rbac", rbac::deny_all()));
     }
@@ -255,24 +246,10 @@ pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
             PathWithEscapedSlashesAction::ImplementationSpecificDefault
         }
         .into(),
-        // Between proxies, which speak HTTP/2, a WebSocket is an extended CONNECT (RFC 8441).
         upgrade_configs: vec![UpgradeConfig {
             upgrade_type: "websocket".into(),
             ..UpgradeConfig::default()
         }],
-        http2_protocol_options: Some(Http2ProtocolOptions {
-            allow_connect: true,
-            ..super::limits::http2_server(http.window)
-        }),
-        // Accept HTTP/1.0, because nginx uses it for its upstreams by default.
-        http_protocol_options: Some(Http1ProtocolOptions {
-            accept_http_10: true,
-            allow_custom_methods: true,
-            enable_trailers: true,
-            default_host_for_http_10: HOST_OF_HTTP_1_0.into(),
-            ignore_http_11_upgrade: OFFERED_UPGRADES.map(|offer| text(&TextMatch::Prefix(offer.into()))).into(),
-            ..Http1ProtocolOptions::default()
-        }),
         internal_address_config: http.forward_client_cert.then(|| InternalAddressConfig {
             cidr_ranges: INTERNAL.iter().map(|(prefix, length)| range(prefix, *length)).collect(),
             ..InternalAddressConfig::default()
@@ -287,13 +264,6 @@ pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
             uri: true,
             ..SetCurrentClientCertDetails::default()
         }),
-        // Disable the idle timeout here, so that only the client closes idle connections. With
-        // timers on both sides, a close could race with a new request and reset it.
-        common_http_protocol_options: Some(HttpProtocolOptions {
-            idle_timeout: Some(duration(Duration::ZERO)),
-            ..HttpProtocolOptions::default()
-        }),
-        request_headers_timeout: (!http.request_headers_timeout.is_zero()).then(|| duration(http.request_headers_timeout)),
         access_log: http
             .logs
             .iter()
@@ -303,7 +273,7 @@ pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
             .collect(),
         tracing: http.tracing.as_ref().map(tracing),
         local_reply_config: http.marks_undelivered.then(|| super::retry_marks::local_replies(http.marks_broken)),
-        ..HttpConnectionManager::default()
+        ..defaults::manager(http)
     };
     match &http.public {
         Some(public) => gateway::manager(manager, public),

@@ -24,13 +24,15 @@ mod caller;
 mod choice;
 mod cluster;
 mod common;
+pub(crate) mod connection_filters;
 pub(crate) mod crossing;
+pub(crate) mod defaults;
 mod endpoint;
 mod gateway;
 pub(crate) mod guard_slot;
 pub(crate) mod handshake;
 mod health_check;
-mod limits;
+pub(crate) mod lingering;
 mod listener;
 mod metrics;
 mod names;
@@ -60,8 +62,8 @@ pub(super) use route::{header_options, matcher as route_matcher};
 /// differently closes its connections.
 const fn encoding(kind: XdsType) -> u32 {
     match kind {
-        XdsType::Secret | XdsType::Cluster | XdsType::Endpoint | XdsType::Listener => 1,
-        XdsType::Filter | XdsType::Route => 2,
+        XdsType::Secret | XdsType::Endpoint | XdsType::Listener => 1,
+        XdsType::Cluster | XdsType::Filter | XdsType::Route => 2,
     }
 }
 

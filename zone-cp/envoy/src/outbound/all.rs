@@ -57,6 +57,7 @@ struct Basis {
     counts_outcomes: bool,
     has_call_log: bool,
     window: Option<u32>,
+    has_peer_defaults: bool,
     has_endpoint_labels: bool,
     has_ipv6: bool,
     /// The value of the mesh's `surroundings_as_of` marker, compared by pointer. It changes with everything in the mesh except policies and
@@ -128,6 +129,7 @@ impl Basis {
             counts_outcomes: builder.counts_outcomes,
             has_call_log: builder.has_call_log,
             window: builder.capacity.map(crate::capacity::listener_window),
+            has_peer_defaults: builder.has_peer_defaults,
             has_endpoint_labels: builder.matched.reads_endpoint_labels,
             has_ipv6: builder.redirected.ipv6,
             surroundings: builder.mesh.surroundings_as_of.clone(),
@@ -139,6 +141,7 @@ impl Basis {
             && (&self.tracer, self.counts_outcomes, self.has_call_log, self.window)
                 == (&other.tracer, other.counts_outcomes, other.has_call_log, other.window)
             && self.has_endpoint_labels == other.has_endpoint_labels
+            && self.has_peer_defaults == other.has_peer_defaults
             && self.has_ipv6 == other.has_ipv6
             && self.caller.same(&other.caller)
     }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use ursa_model::kind::mesh_external_service::TlsVersion;
 
 use super::{
-    Socket, TextMatch, Timeout, balancer::Balancer, circuit_breaker::CircuitBreakerConf, health_check::HealthCheck, tls::TlsTerms,
+    Peer, Socket, TextMatch, Timeout, balancer::Balancer, circuit_breaker::CircuitBreakerConf, health_check::HealthCheck, tls::TlsTerms,
 };
 
 /// The largest HTTP/2 window. It allows 100 Mbit/s at a round trip of 300 ms, although Envoy renews a window only when half of it is used.
@@ -128,6 +128,15 @@ impl Cluster {
             tls: None,
             has_plain_hosts: false,
             server_tls: None,
+        }
+    }
+
+    /// Returns the least trusted kind of peer among the cluster's hosts.
+    pub fn peer(&self) -> Peer {
+        match self.leg {
+            Some(Leg::ToApplication) => Peer::Application,
+            _ if self.tls.is_some() && !self.has_plain_hosts => Peer::Proxy,
+            _ => Peer::Stranger,
         }
     }
 }

@@ -12,7 +12,7 @@ use ursa_model::kind::mesh_trace::Tag;
 use ursa_zone_world::ranges::Range;
 
 use super::{
-    Extension, Socket, Target, Timeout,
+    Extension, Peer, Socket, Target, Timeout,
     gateway::{PublicHttp, PublicTls, Transport},
     permission::Permissions,
     retry::BackOff,
@@ -42,6 +42,9 @@ pub struct Listener {
     /// Whether Envoy queues little data for a slow reader. `crosses_zones` implies that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_short_queue: bool,
+    /// Whether Envoy closes a connection whose client has not read for a long time.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub closes_stalled_readers: bool,
     /// Whether the listener tells the sidecar process of each connection, so that it can count the hosts outside of the mesh.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub logs_outside: bool,
@@ -302,6 +305,24 @@ impl Handler {
 }
 
 impl Listener {
+    /// Gives each HTTP chain the defaults for its kind of client.
+    pub fn set_peers(&mut self) {
+        for chain in &mut self.chains {
+            if let Handler::Http(http) = &mut chain.handler {
+                http.peer = Some(match (&chain.tls, self.direction) {
+                    (Some(_), _) => Peer::Proxy,
+                    (None, Direction::Outbound) => Peer::Application,
+                    (None, Direction::Inbound | Direction::Unspecified) => Peer::Stranger,
+                });
+            }
+        }
+        // A TCP connection at a sidecar may pause for any time. A change of this field closes all connections, so it must not follow
+        // the chains of a listener that has several ports or services.
+        let is_one_port = self.source != Source::Redirected && self.direction != Direction::Unspecified;
+        let is_http = self.chains.iter().all(|chain| matches!(chain.handler, Handler::Http(_)));
+        self.closes_stalled_readers = self.public.is_some() || (is_one_port && is_http);
+    }
+
     pub fn has_logs(&self) -> bool {
         self.chains.iter().any(|chain| !chain.handler.logs().is_empty())
     }
@@ -336,6 +357,8 @@ impl HttpManager {
             marks_undelivered: false,
             marks_broken: false,
             window: None,
+            peer: None,
+            separates_logins: false,
             has_guard_slot: false,
             guards: Vec::new(),
             filters: Vec::new(),
@@ -408,6 +431,12 @@ pub struct HttpManager {
     /// The HTTP/2 window of a stream, in bytes. `None` leaves Envoy's default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<u32>,
+    /// The kind of client that the manager's defaults suit. `None` keeps the defaults with which a running Envoy has started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer: Option<Peer>,
+    /// Whether a caller gets upstream connections of its own for a login that belongs to a connection, such as NTLM.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub separates_logins: bool,
     /// Whether the listener can run the guards of its route configuration. It has this slot also while there are no guards, so that the first
     /// guard applies to connections that are already open.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -6,7 +6,7 @@
 //! - A request is retried on another host, and every second attempt avoids the zones that failed. `retry/safe.rs` decides which requests may be
 //!   retried.
 //! - Unreachable endpoints are ejected, a whole zone if necessary (`ejection.rs`). Envoy's default ejects one endpoint in ten.
-//! - Many retries may run at once, because all requests need one. The retry budget of every cluster allows that (`encode/limits.rs`).
+//! - Many retries may run at once, because all requests need one. The retry budget of every cluster allows that (`encode/defaults.rs`).
 //! - Pings detect a machine that stops responding without closing its connections.
 //!
 //! Ejected endpoints are tried only when no other is left, so a single endpoint is used again as soon as it works.

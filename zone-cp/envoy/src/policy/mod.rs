@@ -129,6 +129,13 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
+    /// Keeps a login that belongs to a connection from other callers, if the proxy `is_able` to. Only HTTP/1 has such logins.
+    pub(super) fn separate_logins(&mut self, is_able: bool) {
+        if let Handler::Http(http) = &mut self.chain.handler {
+            http.separates_logins = is_able && self.protocol == Some(HttpProtocol::Http1);
+        }
+    }
+
     /// Takes the routes of an HTTP inbound, with the name under which its handler asks for them.
     pub(super) fn take_routes(&mut self) -> Option<(String, RouteConfig)> {
         let Handler::Http(http) = &self.chain.handler else { return None };

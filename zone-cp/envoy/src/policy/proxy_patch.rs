@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
 use prost::Message;
 use ursa_model::{
     Kind,
@@ -18,7 +19,7 @@ use ursa_policy::Matched;
 
 use super::metric;
 use crate::{
-    encode::{ByType, changed},
+    encode::{ByType, changed, connection_filters},
     names,
     plan::{Plan, cluster::Members, listener::Direction},
     snapshot::{Fallbacks, XdsResource, XdsType},
@@ -60,6 +61,8 @@ struct Original<'a> {
     encoded: Option<XdsResource>,
     /// If a modification added this resource, the definition that the modification contains. Otherwise `None`.
     added: Option<&'a str>,
+    /// The filter of a listener that `message` lacks, because modifications must not see it.
+    hidden_filter: Option<HttpFilter>,
     /// Index of the first modification that can apply to the resource.
     since: usize,
 }
@@ -82,7 +85,9 @@ pub(crate) fn apply(plan: &Plan, resources: &mut ByType) -> (Fallbacks, Vec<Stri
             if !all.iter().any(|(_, modification)| is_about(plan, modification, kind, name, origin)) {
                 continue;
             }
-            match envoy::decode(message, &resource.bytes) {
+            let parts = (kind == XdsType::Listener).then(|| connection_filters::take_out(&resource.bytes));
+            let (rest, hidden_filter) = parts.flatten().unzip();
+            match envoy::decode(message, rest.as_deref().unwrap_or(&resource.bytes)) {
                 Ok(message) => originals.push(Original {
                     kind,
                     name: name.to_string(),
@@ -90,6 +95,7 @@ pub(crate) fn apply(plan: &Plan, resources: &mut ByType) -> (Fallbacks, Vec<Stri
                     message,
                     encoded: Some(resource.clone()),
                     added: None,
+                    hidden_filter,
                     since: 0,
                 }),
                 Err(why) => drop(problems.insert(format!("MeshProxyPatch cannot change {name}: {why}"))),
@@ -152,6 +158,7 @@ fn added<'a>(all: &[(usize, &'a Modification)], problems: &mut BTreeSet<String>)
                         message,
                         encoded: None,
                         added: Some(value),
+                        hidden_filter: None,
                         since: index + 1,
                     });
                 }
@@ -278,9 +285,13 @@ impl Original<'_> {
         let encode = |mut message: DynamicMessage| {
             let is_named = self.kind == XdsType::Listener && sets_server_name(&because) && filters::use_server_name(&mut message);
             let inputs = (version, self.added, &because);
+            let bytes = self
+                .hidden_filter
+                .iter()
+                .fold(message.encode_to_vec(), connection_filters::put_back);
             match is_named {
-                true => changed(self.kind, &self.name, &(inputs, "server name"), message.encode_to_vec()),
-                false => changed(self.kind, &self.name, &inputs, message.encode_to_vec()),
+                true => changed(self.kind, &self.name, &(inputs, "server name"), bytes),
+                false => changed(self.kind, &self.name, &inputs, bytes),
             }
         };
         Patched {

@@ -108,6 +108,7 @@ fn listener(socket: Socket, tcp: TcpProxy) -> Listener {
         tls_inspector: false,
         crosses_zones: true,
         has_short_queue: false,
+        closes_stalled_readers: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

@@ -272,6 +272,7 @@ impl AdsServer {
             files: meta.files.clone(),
             binds_outbounds: meta.binds_outbounds,
             capacity: meta.capacity,
+            has_peer_defaults: meta.has_peer_defaults,
             has_socket_options: meta.has_socket_options,
             has_edge_socket_options: meta.has_edge_socket_options,
             delays_tcp_routes: meta.delays_tcp_routes,

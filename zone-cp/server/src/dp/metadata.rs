@@ -37,6 +37,8 @@ pub(super) const CALL_LOG: &str = "ursa.callLog";
 /// Node metadata key of an Envoy that counts callers without a sidecar. It is set at the bootstrap, because an upgrade of the zone must
 /// not replace the chains of a running Envoy.
 pub(super) const COUNTS_OUTSIDE: &str = "ursa.countsOutside";
+/// Node metadata key of an Envoy whose bootstrap fits the listeners' defaults for each kind of peer.
+pub(super) const PEER_DEFAULTS: &str = "ursa.peerDefaults";
 /// Node metadata key of the proxy's memory limit, in bytes. 0 means that it is not known.
 pub(super) const MEMORY: &str = "ursa.memory";
 /// Node metadata key of the proxy's limit of open files. 0 means that it is not known.
@@ -66,6 +68,8 @@ pub struct NodeMetadata {
     pub binds_outbounds: bool,
     /// The proxy's resources, if its bootstrap has [`MEMORY`].
     pub capacity: Option<Capacity>,
+    /// Whether the proxy's bootstrap has [`PEER_DEFAULTS`].
+    pub has_peer_defaults: bool,
     /// Whether the proxy's bootstrap has [`SOCKET_OPTIONS`].
     pub has_socket_options: bool,
     /// Whether the version in [`SOCKET_OPTIONS`] covers the listeners of gateways and egresses. Version 1 does not.
@@ -172,6 +176,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         is_on_demand: text(fields, ON_DEMAND).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         calls_pods: text(fields, CALLS_PODS).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         reads_tables: text(fields, TABLES).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
+        has_peer_defaults: text(fields, PEER_DEFAULTS).is_some(),
         has_socket_options: text(fields, SOCKET_OPTIONS).is_some(),
         has_edge_socket_options: text(fields, SOCKET_OPTIONS).is_some_and(|version| version != "1"),
         version,
@@ -181,7 +186,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
 
 /// Whether an Envoy has version 1.40 or later. An older Envoy would reject any listener that uses the stats access logger, delayed TCP
 /// route selection, or the filter `filter_chain`.
-fn is_envoy_1_40(version: &DpVersion) -> bool {
+pub(super) fn is_envoy_1_40(version: &DpVersion) -> bool {
     let numbers = version.envoy.iter().flat_map(|envoy| envoy.version.split(['.', '-']));
     numbers.map_while(|number| number.parse().ok()).take(2).collect::<Vec<u32>>() >= vec![1, 40]
 }

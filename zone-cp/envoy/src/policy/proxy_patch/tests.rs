@@ -32,6 +32,7 @@ fn plan(modifications: Value) -> Plan {
         tls_inspector: false,
         crosses_zones: false,
         has_short_queue: false,
+        closes_stalled_readers: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

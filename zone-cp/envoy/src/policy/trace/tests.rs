@@ -40,6 +40,7 @@ fn tracing(tracer: &Tracer, direction: Direction, name: &str) -> Value {
         tls_inspector: false,
         crosses_zones: false,
         has_short_queue: false,
+        closes_stalled_readers: false,
         logs_outside: false,
         first_bytes: None,
         pipe: None,

@@ -69,10 +69,6 @@ fn token_filters(from: Option<&str>) -> Value {
     ])
 }
 
-/// Maximum number of headers of a request or response. Envoy's default is 100, but HTTP/2 sends each cookie as a header, and browsers keep 180 for
-/// a site. The limit of 60 KiB for all headers stays.
-const MAX_HEADERS: u32 = 1000;
-
 /// Builds the metadata of Envoy's node.
 fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Value {
     let mut metadata = json!({
@@ -266,8 +262,6 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
         "layered_runtime": {"layers": [{"name": "kuma", "static_layer": {
             "re2.max_program_size.error_level": 4_294_967_295u64, "re2.max_program_size.warn_level": 1000,
             "envoy.reloadable_features.tcp_proxy_delay_route_selection": true,
-            "envoy.reloadable_features.max_request_headers_count": MAX_HEADERS,
-            "envoy.reloadable_features.max_response_headers_count": MAX_HEADERS,
             cluster::BY_OWN_CLUSTER: 100, cluster::BY_ADS_CLUSTER: 0}}]},
         "default_regex_engine": {"name": "envoy.regex_engines.google_re2", "typed_config": {
             "@type": "type.googleapis.com/envoy.extensions.regex_engines.v3.GoogleRE2"}},
@@ -289,7 +283,18 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
             "clusters": [ads, quotas],
         },
     });
-    if let Some(manager) = overload::manager(registered.spec.networking.gateway.is_some(), &request.resources) {
+    let networking = &registered.spec.networking;
+    // An older Envoy cannot limit resets for each listener, or run the filters that these defaults need.
+    let has_peer_defaults = serde_json::from_value(request.version.clone()).is_ok_and(|version| metadata::is_envoy_1_40(&version));
+    if has_peer_defaults {
+        config["node"]["metadata"][metadata::PEER_DEFAULTS] = "1".into();
+    }
+    // The sidecar of an ingress controller is a gateway too, but only its own application calls it.
+    let faces_strangers = networking.gateway.is_some() && networking.transparent_proxying.is_none();
+    bootstrap
+        .generator
+        .add_bootstrap_defaults(&mut config, faces_strangers || !has_peer_defaults);
+    if let Some(manager) = overload::manager(networking.gateway.is_some(), &request.resources) {
         config["admin"]["ignore_global_conn_limit"] = true.into();
         config["overload_manager"] = manager;
     }
