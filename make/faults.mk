@@ -22,6 +22,17 @@ stress: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: disturb a chain o
 	@ulimit -Sn hard; exec $(BIN)/chaos stress --envoy "$(envoy_bin)" --out $(TARGET)/stress $(if $(DISTURBANCE),--disturbance $(DISTURBANCE)) \
 	  $(if $(LAYOUT),--layout $(LAYOUT)) $(if $(ZONES),--zones $(ZONES)) $(if $(OLD),--bin "$(OLD)")
 
+# The clients and servers of chaos-tests/differential, and those of gRPC's interoperability tests.
+PEERS := $(abspath $(TARGET))/differential/peers
+differential-peers:
+	@.ci/prerequisites differential
+	@mkdir -p $(PEERS) && cp chaos-tests/differential/*.{js,py} $(PEERS) && javac -d $(PEERS) chaos-tests/differential/Client.java
+	@source .ci/lib.sh && source $(BED)/lib.sh && cd chaos-tests/differential && download go mod download && go_for_tests build -o $(PEERS)/ . tool
+
+test-differential: envoy differential-peers $(if $(PROGRAMS),,build) ## fault: make the same calls with the mesh and without, with real clients and servers; a minute | SEED=n STEPS=8 FROM=step DURATION=10m OLD=folder
+	@exec $(BIN)/chaos differential --envoy "$(envoy_bin)" --peers $(PEERS) --out $(TARGET)/differential $(if $(SEED),--seed $(SEED)) \
+	  $(if $(STEPS),--steps $(STEPS)) $(if $(FROM),--from $(FROM)) $(if $(DURATION),--duration $(DURATION)) $(if $(OLD),--bin "$(OLD)")
+
 chaos-list: $(if $(PROGRAMS),,build) ## fault: list the chaos scenarios
 	@$(BIN)/chaos list
 

@@ -2,6 +2,7 @@
 //!
 //! - [`scenarios`]: faults under load, on the mesh of [`ursa_harness::mesh`]
 //! - [`check`]: checks of a running installation from outside
+//! - [`differential`]: the same calls of real programs, with the mesh and without
 //! - [`stress`]: a chain of busy services under disturbances, with the mesh and without
 //! - [`together`]: random steps that mix the features, with judges that compare real calls with a model
 #![cfg_attr(
@@ -10,6 +11,7 @@
 )]
 
 pub mod check;
+pub mod differential;
 pub mod scenarios;
 pub mod stress;
 pub mod together;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use ursa_chaos::check;
 use ursa_chaos::check::target::Address;
 use ursa_chaos::scenarios::{SCENARIOS, Scenario, Settings, chosen, run};
-use ursa_chaos::{stress, together};
+use ursa_chaos::{differential, stress, together};
 use ursa_harness::mesh::Options;
 use ursa_harness::report::page;
 
@@ -39,6 +39,8 @@ enum Command {
     Together(Together),
     /// Disturb a chain of busy services, with the mesh and without. Exits with 1 if the mesh makes the outage worse
     Stress(stress::Options),
+    /// Make the same calls with the mesh and without, with real clients and servers. Exits with 1 if the manual lacks a difference
+    Differential(differential::Options),
 }
 
 #[derive(Debug, Args)]
@@ -201,6 +203,9 @@ async fn main() -> ExitCode {
         }
         Command::Run(arguments) => chaos(arguments).await,
         Command::Check(arguments) => check(arguments).await,
+        Command::Differential(options) => {
+            programs_folder(options.bin.clone()).and_then(|bin| differential::run(&options, options.seed.unwrap_or_else(random_seed), &bin))
+        }
         Command::Stress(options) => programs_folder(options.bin.clone()).and_then(|bin| stress::run(&options, &bin)),
         Command::Together(arguments) => arguments.run(),
     };

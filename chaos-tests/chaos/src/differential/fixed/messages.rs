@@ -6,28 +6,29 @@ use std::{
     sync::Arc,
 };
 
+use anyhow::Context as _;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     sync::watch,
 };
 
 use super::{
-    Observations,
+    Endpoint, Observations,
     exchanges::{Exchange, OK, exchange},
 };
 
-pub type Peer = BufReader<TcpStream>;
+pub(super) type Peer = BufReader<TcpStream>;
 
 /// The request line for which the application sends each chunk back at once.
-pub const ECHO: &str = "POST /echo HTTP/1.1";
+pub(super) const ECHO: &str = "POST /echo HTTP/1.1";
 
-pub async fn connect(address: &str) -> Peer {
-    BufReader::new(TcpStream::connect(address).await.unwrap())
+pub(super) async fn connect(at: &Endpoint) -> io::Result<Peer> {
+    Ok(BufReader::new(at.connect().await?))
 }
 
-pub async fn line(peer: &mut Peer) -> io::Result<String> {
+pub(super) async fn line(peer: &mut Peer) -> io::Result<String> {
     let mut line = String::new();
     match peer.read_line(&mut line).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -36,7 +37,7 @@ pub async fn line(peer: &mut Peer) -> io::Result<String> {
 }
 
 /// Sends back all that it reads, until the other side closes.
-pub async fn echo(peer: &mut Peer) -> io::Result<()> {
+pub(super) async fn echo(peer: &mut Peer) -> io::Result<()> {
     loop {
         let read = peer.fill_buf().await?.to_vec();
         if read.is_empty() {
@@ -59,13 +60,20 @@ fn quoted(text: &str) -> String {
 }
 
 /// Reads headers or trailers. `title` is, for example, `request header`.
-pub async fn fields(peer: &mut Peer, title: &str) -> io::Result<Observations> {
+pub(super) async fn fields(peer: &mut Peer, title: &str) -> io::Result<Observations> {
     let mut all = Observations::new();
     loop {
         let mut field = line(peer).await?;
         // The hash of the caller's certificate differs in each run.
         if let Some(hash) = field.find("Hash=") {
             field.replace_range(hash.., "…");
+        }
+        // So does an id that a proxy has made up.
+        if field
+            .strip_prefix("x-request-id: ")
+            .is_some_and(|id| id.parse::<uuid::Uuid>().is_ok())
+        {
+            field = "x-request-id: …".into();
         }
         let Some((name, _)) = field.split_once(':') else { return Ok(all) };
         let known = all.entry(format!("{title} {}", name.to_lowercase()));
@@ -74,8 +82,8 @@ pub async fn fields(peer: &mut Peer, title: &str) -> io::Result<Observations> {
 }
 
 /// Reads one chunk of a body. The last one is empty.
-pub async fn chunk(peer: &mut Peer) -> io::Result<String> {
-    let size = usize::from_str_radix(&line(peer).await?, 16).unwrap();
+pub(super) async fn chunk(peer: &mut Peer) -> io::Result<String> {
+    let size = usize::from_str_radix(&line(peer).await?, 16).map_err(io::Error::other)?;
     if size == 0 { Ok(String::new()) } else { line(peer).await }
 }
 
@@ -88,7 +96,10 @@ async fn body(peer: &mut Peer, message: &str, all: &mut Observations) -> io::Res
         }
         all.extend(fields(peer, &format!("{message} trailer")).await?);
     } else if let Some(length) = all.get(&format!("{message} header content-length")) {
-        let length = length.trim_matches(|c: char| !c.is_ascii_digit()).parse().unwrap();
+        let length = length
+            .trim_matches(|c: char| !c.is_ascii_digit())
+            .parse()
+            .map_err(io::Error::other)?;
         peer.take(length).read_to_string(&mut body).await?;
     } else if message == "response" {
         peer.read_to_string(&mut body).await?;
@@ -99,7 +110,7 @@ async fn body(peer: &mut Peer, message: &str, all: &mut Observations) -> io::Res
 
 /// An application that gives each request the response of the current exchange.
 #[derive(Clone)]
-pub struct Application {
+pub(super) struct Application {
     /// The current exchange, and the requests that the application has read since it began.
     current: Arc<Mutex<(Exchange, Vec<Observations>)>>,
     /// Whether the client has sent all that it sends. The response waits for that.
@@ -107,26 +118,15 @@ pub struct Application {
 }
 
 impl Application {
-    pub async fn start(address: &str) -> Self {
-        let it = Self {
+    pub(super) fn new() -> Self {
+        Self {
             current: Arc::new(Mutex::new((exchange("", "", OK), Vec::new()))),
             is_sent: watch::Sender::new(true),
-        };
-        let (listener, own) = (TcpListener::bind(address).await.unwrap(), it.clone());
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(own.clone().serve(BufReader::new(stream)));
-            }
-        });
-        it
+        }
     }
 
-    /// Makes the application answer 200 again.
-    pub fn reset(&self) {
-        *self.current.lock() = (exchange("", "", OK), Vec::new());
-    }
-
-    async fn serve(self, mut peer: Peer) -> io::Result<()> {
+    pub(super) async fn serve(self, stream: TcpStream) -> anyhow::Result<()> {
+        let mut peer = BufReader::new(stream);
         loop {
             let first = line(&mut peer).await?;
             let mut request = fields(&mut peer, "request header").await?;
@@ -141,7 +141,7 @@ impl Application {
                 current.1.push(request);
                 current.0.response.clone()
             };
-            self.is_sent.subscribe().wait_for(|is_sent| *is_sent).await.unwrap();
+            self.is_sent.subscribe().wait_for(|is_sent| *is_sent).await?;
             peer.write_all(response.as_bytes()).await?;
             if response.contains("connection: close") {
                 return Ok(());
@@ -150,18 +150,18 @@ impl Application {
                 break;
             }
         }
-        echo(&mut peer).await
+        Ok(echo(&mut peer).await?)
     }
 
-    /// Makes an exchange with `address`. Returns what the client and the application read.
-    pub async fn observe(&self, address: &str, exchange: &Exchange) -> Observations {
+    /// Makes an exchange with an endpoint. Returns what the client and the application read.
+    pub(super) async fn observe(&self, at: &Endpoint, exchange: &Exchange) -> anyhow::Result<Observations> {
         *self.current.lock() = (exchange.clone(), Vec::new());
         self.is_sent.send_replace(false);
-        let (mut peer, mut all) = (connect(address).await, Observations::new());
+        let (mut peer, mut all) = (connect(at).await?, Observations::new());
         // A proxy may refuse a request before its end.
         let _ = peer.write_all(exchange.request.as_bytes()).await;
         if exchange.half_closes {
-            peer.shutdown().await.unwrap();
+            peer.shutdown().await?;
         }
         self.is_sent.send_replace(true);
         if response(&mut peer, exchange, &mut all).await.is_err() {
@@ -170,14 +170,17 @@ impl Application {
         let requests = std::mem::take(&mut self.current.lock().1);
         all.insert("requests".into(), format!("the application gets {} requests", requests.len()));
         all.extend(requests.into_iter().next().unwrap_or_default());
-        all
+        Ok(all)
     }
 }
 
-async fn response(peer: &mut Peer, exchange: &Exchange, all: &mut Observations) -> io::Result<()> {
+async fn response(peer: &mut Peer, exchange: &Exchange, all: &mut Observations) -> anyhow::Result<()> {
     loop {
         let first = line(peer).await?;
-        let (status, text) = first.split_once(' ').and_then(|(_, rest)| rest.split_once(' ')).unwrap();
+        let (status, text) = first
+            .split_once(' ')
+            .and_then(|(_, rest)| rest.split_once(' '))
+            .context("no status line")?;
         let headers = fields(peer, "response header").await?;
         if status.starts_with('1') && status != "101" {
             all.insert(format!("interim {status}"), format!("interim status {status}"));
@@ -194,7 +197,7 @@ async fn response(peer: &mut Peer, exchange: &Exchange, all: &mut Observations) 
             }
             "101" | "204" | "304" => Ok(()),
             _ if exchange.request.starts_with("HEAD") => Ok(()),
-            _ => body(peer, "response", all).await,
+            _ => Ok(body(peer, "response", all).await?),
         };
     }
 }

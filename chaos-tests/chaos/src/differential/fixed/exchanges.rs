@@ -1,10 +1,10 @@
-//! The exchanges of HTTP/1 that are compared. An exchange's name is the first cell of its row in the manual, if it needs one.
+//! The exchanges of HTTP/1 that are compared.
 
-pub const OK: &str = "HTTP/1.1 200 OK\ncontent-length: 2\n\nok";
+pub(super) const OK: &str = "HTTP/1.1 200 OK\ncontent-length: 2\n\nok";
 
 /// A request and the application's response. In both, `\n` stands for CR LF.
 #[derive(Clone)]
-pub struct Exchange {
+pub(super) struct Exchange {
     pub name: String,
     pub request: String,
     pub response: String,
@@ -12,7 +12,7 @@ pub struct Exchange {
     pub half_closes: bool,
 }
 
-pub fn exchange(name: &str, request: &str, response: &str) -> Exchange {
+pub(super) fn exchange(name: &str, request: &str, response: &str) -> Exchange {
     Exchange {
         name: name.into(),
         request: request.replace('\n', "\r\n"),
@@ -34,20 +34,18 @@ fn methods_and_paths() -> Vec<Exchange> {
         "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "PROPFIND", "PURGE", "QUERY", "LIST", "BAN", "get",
     ];
     let methods = methods.map(|method| request(method, &format!("{method} /"), "content-type: a/b\ncontent-length: 1\n\nx"));
-    let paths = [
-        "/a/./b",
-        "/a/../b",
-        "/a%7Eb%41",
-        "/a\\b",
-        "//a//b/",
-        "/a%2Fb%5c",
-        "/a;b=c/..;/d",
-        "/a%zz%",
-        "/a%00",
-        "/a?",
-        "/a?b=/../&c=%20+[]{}|^\"",
+    let paths: [(&str, &[&str]); 4] = [
+        ("a path with `.` or `..`", &["/a/./b", "/a/../b", "/a;b=c/..;/d"]),
+        ("a path with `\\` or needless escapes", &["/a\\b", "/a%7Eb%41"]),
+        ("a path with `%00`", &["/a%00"]),
+        (
+            "an unusual path",
+            &["//a//b/", "/a%2Fb%5c", "/a%zz%", "/a?", "/a?b=/../&c=%20+[]{}|^\""],
+        ),
     ];
-    let paths = paths.map(|path| request(path, &format!("GET {path}"), "\n"));
+    let paths = paths
+        .into_iter()
+        .flat_map(|(name, all)| all.iter().map(move |path| request(name, &format!("GET {path}"), "\n")));
     let others = [
         exchange("HEAD", "HEAD / HTTP/1.1\nhost: a\n\n", "HTTP/1.1 200 OK\ncontent-length: 9\n\n"),
         request("POST without a body or a length", "POST /", "\n"),
@@ -70,8 +68,9 @@ fn headers() -> Vec<Exchange> {
     vec![
         both(
             "ordinary headers",
-            "x_under: 1\nx-empty: \nx-twice: 1\nx-twice: 2\nx-text: \u{e9}\nvia: 1.1 b\n",
+            "x-empty: \nx-twice: 1\nx-twice: 2\nx-text: \u{e9}\nvia: 1.1 b\n",
         ),
+        both("a header's name has `_`", "x_under: 1\n"),
         get(
             "headers of other proxies",
             "x-forwarded-for: 192.0.2.1\nx-forwarded-proto: https\nx-request-id: 7\n",
@@ -157,6 +156,6 @@ fn bodies_and_upgrades() -> Vec<Exchange> {
     ]
 }
 
-pub fn all() -> Vec<Exchange> {
+pub(super) fn all() -> Vec<Exchange> {
     [methods_and_paths(), headers(), bodies_and_upgrades()].concat()
 }

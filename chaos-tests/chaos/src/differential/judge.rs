@@ -1,0 +1,229 @@
+//! Compares a scripted call through the mesh with the direct one.
+//!
+//! Invariant: no row of the manual excuses a success with other bytes than the other side has sent.
+use super::calls::{Ending, digest};
+use super::manual::Manual;
+use super::programs::{Client, Protocol, Server};
+use super::script::{Framing, Round, Script, body};
+use super::testbed::Route;
+
+/// The number of cancelled calls from which a gateway may take a round for an attack.
+const MANY_CANCELLATIONS: usize = 200;
+
+/// What both sides saw of one call.
+#[derive(Clone, Debug)]
+pub(super) struct CallRecord {
+    pub ending: Ending,
+    /// What the server has printed for each delivery of the request.
+    pub received: Vec<String>,
+}
+
+/// The result of comparing one call.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Same,
+    /// The row of the manual with this name explains the difference.
+    Explained(&'static str),
+    /// A broken response looks complete, because Envoy turns a reset into an orderly close. No setting of Envoy 1.40 changes that.
+    /// Source: Envoy, `CodecClient::onEvent` in `source/common/http/codec_client.cc`, and `ConnectionManagerImpl::doEndStream`.
+    OpenFault,
+    Wrong(String),
+}
+
+pub(super) fn compare(
+    manual: &Manual,
+    round: &Round,
+    script: &Script,
+    route: Route,
+    direct: &CallRecord,
+    meshed: &CallRecord,
+) -> Comparison {
+    let sent = || digest(&body(script.up.unwrap_or_default()));
+    if let Some(other) = meshed
+        .received
+        .iter()
+        .find(|received| received.contains(':') && **received != sent())
+    {
+        return Comparison::Wrong(format!("the server took {other} for the whole request"));
+    }
+    if has_other_bytes(round, script, &direct.ending, &meshed.ending) {
+        return match hides_break(round, script) {
+            true => Comparison::OpenFault,
+            false => Comparison::Wrong("a success with other bytes than the server sent".into()),
+        };
+    }
+    let differences = differences(round, script, direct, meshed);
+    let explains = |row: &&str| differences.iter().all(|difference| manual.explains(row, route, difference));
+    match rows(round, script).find(explains) {
+        _ if differences.is_empty() => Comparison::Same,
+        Some(row) => Comparison::Explained(row),
+        None => Comparison::Wrong(differences.join("; ")),
+    }
+}
+
+/// Whether the client has taken something else for the server's response.
+fn has_other_bytes(round: &Round, script: &Script, direct: &Ending, meshed: &Ending) -> bool {
+    let body_of = |ending: &Ending| match ending {
+        Ending::Response { status, body, .. } if *status == script.status => Some(body.clone()),
+        _ => None,
+    };
+    let Some(read) = body_of(meshed) else { return false };
+    match (round.server, script.break_at) {
+        (_, Some(_)) if script.reset && round.server != Server::Postgres => true,
+        // These servers choose their own bytes.
+        (Server::Postgres | Server::Redis, _) => body_of(direct).is_some_and(|sent| sent != read),
+        (Server::Nginx, _) if script.early => body_of(direct).is_some_and(|sent| sent != read),
+        (_, end) => read != digest(&body(end.unwrap_or(script.down))),
+    }
+}
+
+/// Whether the application breaks its response off, and only a reset could tell that to the client or to the application's sidecar.
+fn hides_break(round: &Round, script: &Script) -> bool {
+    let relies_on_reset = match script.framing {
+        // urllib's `read(n)` does not compare what it gets with the length.
+        Framing::Length => round.client == Client::Python,
+        Framing::Chunks => script.http_1_0,
+        Framing::Close => script.reset,
+    };
+    round.server.protocol() == Protocol::Http && script.break_at.is_some() && relies_on_reset
+}
+
+/// Describes what is different through the mesh, in the words of the manual.
+fn differences(round: &Round, script: &Script, direct: &CallRecord, meshed: &CallRecord) -> Vec<String> {
+    let mut all = Vec::new();
+    if meshed.received.len() > direct.received.len().max(1) {
+        all.push(format!("the application gets the request {} times", meshed.received.len()));
+    }
+    // The time decides how a cancelled call ends. It also decides whether a direct client reads an early response before a reset.
+    let is_open = script.cancel.is_some() || (script.early && matches!(direct.ending, Ending::Error(_)));
+    match (&direct.ending, &meshed.ending) {
+        (_, Ending::Hang) => all.push("the call hangs".into()),
+        _ if is_open => {}
+        (Ending::Hang, _) => all.push("the direct call hangs".into()),
+        (Ending::Error(_), Ending::Error(_)) => {}
+        // A direct client can miss that the response is broken.
+        (Ending::Response { .. }, Ending::Error(_)) if hides_break(round, script) => {}
+        (Ending::Response { .. }, Ending::Error(_)) => all.push("the client reports an error".into()),
+        (_, Ending::Response { status, .. }) if *status != script.status => all.push(format!("status {status}")),
+        (Ending::Error(_), Ending::Response { .. }) => all.push("the client reports no error".into()),
+        (Ending::Response { trailer, .. }, Ending::Response { trailer: other, .. }) => {
+            all.extend((trailer != other).then(|| format!("trailer {other:?}")));
+            all.extend((direct.received.first() != meshed.received.first()).then(|| "another request".into()));
+        }
+    }
+    all
+}
+
+/// Yields the names of the manual's rows that are about what this call does.
+fn rows(round: &Round, script: &Script) -> impl Iterator<Item = &'static str> {
+    let is_http = round.server.protocol() == Protocol::Http;
+    let cancellations = round.scripts.iter().filter(|script| script.cancel.is_some()).count();
+    let all = [
+        (
+            "the application closes its connection before its response is complete",
+            is_http && script.break_at.is_some(),
+        ),
+        (
+            "the application answers during an upload, and closes without reading the rest",
+            is_http && script.early && round.server != Server::Nginx,
+        ),
+        (
+            "a response comes during an upload, and the client reads only after its upload",
+            is_http && script.early && [Client::Python, Client::Java].contains(&round.client),
+        ),
+        (
+            "a gRPC server ends a call before its client does, and the client has not read over 64 KiB",
+            round.server.protocol() == Protocol::Grpc && script.early && script.down > 60_000,
+        ),
+        (
+            "a client cancels many streams of one HTTP/2 connection",
+            round.server.protocol() == Protocol::Grpc && cancellations >= MANY_CANCELLATIONS,
+        ),
+    ];
+    all.into_iter().filter_map(|(row, applies)| applies.then_some(row))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROW: &str = "the application closes its connection before its response is complete";
+
+    fn response(status: u16, size: usize) -> CallRecord {
+        let (body, trailer) = (digest(&body(size)), None);
+        CallRecord {
+            ending: Ending::Response { status, body, trailer },
+            received: vec![digest(b"")],
+        }
+    }
+
+    fn error() -> CallRecord {
+        CallRecord {
+            ending: Ending::Error("reset".into()),
+            ..response(0, 0)
+        }
+    }
+
+    fn judge(page: &str, script: Script, direct: &CallRecord, meshed: &CallRecord) -> Comparison {
+        let script = Script {
+            status: 200,
+            down: 9,
+            ..script
+        };
+        let round = Round {
+            number: 0,
+            client: Client::Curl,
+            server: Server::Go,
+            scripts: Vec::new(),
+        };
+        compare(&Manual::parse(page), &round, &script, Route::OneZone, direct, meshed)
+    }
+
+    fn broken(framing: Framing, reset: bool) -> Script {
+        Script {
+            break_at: Some(5),
+            framing,
+            reset,
+            ..Script::default()
+        }
+    }
+
+    #[test]
+    fn difference_needs_its_own_words_in_a_row_for_its_route() {
+        let judge = |page: &str| judge(page, broken(Framing::Length, false), &error(), &response(503, 1));
+        assert_eq!(judge(&format!("| {ROW} | status 503 |")), Comparison::Explained(ROW));
+        for page in [
+            format!("| {ROW} | status 502 |"),
+            format!("\n## At a gateway\n| {ROW} | status 503 |"),
+        ] {
+            assert_eq!(judge(&page), Comparison::Wrong("status 503".into()));
+        }
+    }
+
+    #[test]
+    fn success_with_other_bytes_has_no_excuse() {
+        let page = format!("| {ROW} | a success with other bytes than the server sent; the client reports no error |");
+        let cancelled = Script {
+            cancel: Some(1),
+            ..Script::default()
+        };
+        let short_request = CallRecord {
+            received: vec![digest(b"a")],
+            ..response(200, 9)
+        };
+        for (script, meshed) in [
+            (Script::default(), response(200, 8)),
+            (Script::default(), short_request),
+            (cancelled, response(200, 8)),
+            (broken(Framing::Chunks, true), response(200, 5)),
+            (broken(Framing::Close, false), response(200, 4)),
+        ] {
+            assert!(matches!(judge(&page, script, &response(200, 9), &meshed), Comparison::Wrong(_)));
+        }
+        assert_eq!(judge("", Script::default(), &response(200, 9), &response(200, 9)), Comparison::Same);
+        assert_eq!(
+            judge("", broken(Framing::Close, true), &error(), &response(200, 5)),
+            Comparison::OpenFault
+        );
+    }
+}
