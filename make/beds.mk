@@ -82,7 +82,7 @@ else
 	@deploy/monitoring/check.py $(METRICS)
 endif
 
-LAST_RELEASE := 22a75e1
+LAST_RELEASE := 134c25c
 old_source = $(abspath $(TARGET))/last-release/$(LAST_RELEASE)
 # $(call old_programs,PROFILE) is the folder of the last release's programs.
 old_programs = $(abspath $(or $(OLD),$(old_source)/target/$(1)))

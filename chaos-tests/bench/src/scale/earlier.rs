@@ -1,13 +1,16 @@
 //! Compares a figure with that of an earlier release.
 //!
-//! The bounds are ratios to 0.4. For a comparison with 0.5, they are divided by the ratio that 0.5 had to 0.4. So they allow the same cost,
-//! whichever release runs.
+//! The bounds are ratios to 0.4. For a comparison with a later release, they are divided by the ratio that it had to 0.4. So they allow the
+//! same cost, whichever release runs.
 use std::path::Path;
 
 use anyhow::Context as _;
 use ursa_harness::report::{Bound, Report};
 
-/// A release with which benchmarks can compare.
+/// The releases with which benchmarks can compare, from the oldest.
+const RELEASES: [&str; 3] = ["0.4", "0.5", "0.6"];
+
+/// One of the [`RELEASES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Release(pub(super) &'static str);
 
@@ -16,8 +19,8 @@ pub(super) struct Comparison {
     pub(super) name: &'static str,
     /// The bound of the ratio to 0.4.
     pub(super) bound: Bound,
-    /// The measured ratio of 0.5 to 0.4, with release builds.
-    pub(super) of_0_5: f64,
+    /// The measured ratio of each later release to the one before it, with release builds.
+    pub(super) ratios: [f64; RELEASES.len() - 1],
 }
 
 impl Release {
@@ -32,12 +35,11 @@ impl Release {
     }
 
     fn parse(text: &str) -> anyhow::Result<Self> {
-        let known = ["0.4", "0.5"]
-            .into_iter()
-            .find(|name| text.starts_with(&format!("zone-cp {name}.")));
-        known
-            .map(Self)
-            .with_context(|| format!("the earlier programs are {:?}: give a folder with those of 0.4 or 0.5", text.trim()))
+        let known = RELEASES.into_iter().find(|name| text.starts_with(&format!("zone-cp {name}.")));
+        known.map(Self).with_context(|| {
+            let (found, wanted) = (text.trim(), RELEASES.join(" or "));
+            format!("the earlier programs are {found:?}: give a folder with those of {wanted}")
+        })
     }
 }
 
@@ -50,7 +52,8 @@ impl Comparison {
                 "give its programs with OLD=FOLDER",
             );
         };
-        let base = if release == "0.4" { 1.0 } else { self.of_0_5 };
+        let since_oldest = RELEASES.iter().take_while(|earlier| **earlier != release).count();
+        let base: f64 = self.ratios.iter().take(since_oldest).product();
         let bound = Bound {
             aim: self.bound.aim / base,
             limit: self.bound.limit / base,
@@ -64,13 +67,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_releases_allow_the_same_cost_and_another_is_refused() {
+    fn all_releases_allow_the_same_cost_and_another_is_refused() {
         let comparison = Comparison {
             name: "time",
             bound: Bound::strict(0.75),
-            of_0_5: 0.5,
+            ratios: [0.5, 3.0],
         };
-        for (version, ratio, failures) in [("0.4.0", 0.75, 0), ("0.4.0", 0.76, 1), ("0.5.0", 1.5, 0), ("0.5.0", 1.51, 1)] {
+        for (version, ratio, failures) in [
+            ("0.4.0", 0.75, 0),
+            ("0.4.0", 0.76, 1),
+            ("0.5.0", 1.5, 0),
+            ("0.5.0", 1.51, 1),
+            ("0.6.0", 0.5, 0),
+            ("0.6.0", 0.51, 1),
+        ] {
             let (mut report, release) = (Report::quiet(""), Release::parse(&format!("zone-cp {version}")).unwrap());
             comparison.judge(Some((release, ratio)), &mut report);
             assert_eq!(report.failures().len(), failures, "{version} {ratio}");

@@ -53,12 +53,12 @@ const AGAINST_OLD: [Comparison; 2] = [
     Comparison {
         name: GLOBAL_MEMORY,
         bound: Bound { aim: 0.5, limit: 0.8 },
-        of_0_5: 0.77,
+        ratios: [0.77, 0.95],
     },
     Comparison {
         name: CHANGE_CPU,
         bound: Bound { aim: 0.85, limit: 1.25 },
-        of_0_5: 307.0 / 283.0,
+        ratios: [307.0 / 283.0, 0.91],
     },
 ];
 /// Number of sidecars from which [`AGAINST_OLD`] applies. With fewer, the programs' own size counts most.

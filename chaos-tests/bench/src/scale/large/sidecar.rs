@@ -22,7 +22,7 @@ const FIGURES: [(Comparison, &str); 3] = [
         Comparison {
             name: "processor time while idle",
             bound: Bound { aim: 0.7, limit: 0.75 },
-            of_0_5: 0.62,
+            ratios: [0.62, 1.18],
         },
         "% of a core",
     ),
@@ -30,7 +30,7 @@ const FIGURES: [(Comparison, &str); 3] = [
         Comparison {
             name: "update for the 101st Pod",
             bound: Bound::strict(0.1),
-            of_0_5: 0.03,
+            ratios: [0.03, 1.0],
         },
         "KiB",
     ),
@@ -38,7 +38,7 @@ const FIGURES: [(Comparison, &str); 3] = [
         Comparison {
             name: "memory for each Pod",
             bound: Bound::strict(0.1),
-            of_0_5: 1.9 / 35.0,
+            ratios: [1.9 / 35.0, 0.99],
         },
         "KiB",
     ),
