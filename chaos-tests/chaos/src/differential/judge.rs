@@ -24,9 +24,8 @@ pub(super) enum Comparison {
     Same,
     /// The row of the manual with this name explains the difference.
     Explained(&'static str),
-    /// A broken response looks complete, because Envoy turns a reset into an orderly close. No setting of Envoy 1.40 changes that.
-    /// Source: Envoy, `CodecClient::onEvent` in `source/common/http/codec_client.cc`, and `ConnectionManagerImpl::doEndStream`.
-    OpenFault,
+    /// The client has taken something else for the server's response.
+    OtherBytes,
     Wrong(String),
 }
 
@@ -47,10 +46,7 @@ pub(super) fn compare(
         return Comparison::Wrong(format!("the server took {other} for the whole request"));
     }
     if has_other_bytes(round, script, &direct.ending, &meshed.ending) {
-        return match hides_break(round, script) {
-            true => Comparison::OpenFault,
-            false => Comparison::Wrong("a success with other bytes than the server sent".into()),
-        };
+        return Comparison::OtherBytes;
     }
     let differences = differences(round, script, direct, meshed);
     let explains = |row: &&str| differences.iter().all(|difference| manual.explains(row, route, difference));
@@ -61,7 +57,13 @@ pub(super) fn compare(
     }
 }
 
-/// Whether the client has taken something else for the server's response.
+/// Whether a call meets the manual's open fault: its broken response looks complete, because a proxy turns a reset into an orderly close.
+/// No setting of Envoy 1.40 changes that for HTTP.
+/// Source: Envoy, `CodecClient::onEvent` in `source/common/http/codec_client.cc`, and `ConnectionManagerImpl::doEndStream`.
+pub(super) fn is_open_fault(round: &Round, script: &Script, is_relayed: bool) -> bool {
+    hides_break(round, script) || (is_relayed && round.server == Server::GoTcp && script.reset)
+}
+
 fn has_other_bytes(round: &Round, script: &Script, direct: &Ending, meshed: &Ending) -> bool {
     let body_of = |ending: &Ending| match ending {
         Ending::Response { status, body, .. } if *status == script.status => Some(body.clone()),
@@ -135,6 +137,11 @@ fn rows(round: &Round, script: &Script) -> impl Iterator<Item = &'static str> {
             "a gRPC server ends a call before its client does, and the client has not read over 64 KiB",
             round.server.protocol() == Protocol::Grpc && script.early && script.down > 60_000,
         ),
+        // Source: <https://github.com/grpc/grpc/issues/19655>.
+        (
+            "a client cancels an HTTP/2 stream before it has sent the headers, as gRPC 1.51 for Python can during uploads",
+            round.client == Client::PythonGrpc && cancellations > 0 && round.scripts.iter().any(|script| script.up.is_some()),
+        ),
         (
             "a client cancels many streams of one HTTP/2 connection",
             round.server.protocol() == Protocol::Grpc && cancellations >= MANY_CANCELLATIONS,
@@ -164,19 +171,22 @@ mod tests {
         }
     }
 
+    fn round(server: Server) -> Round {
+        Round {
+            number: 0,
+            client: Client::Go,
+            server,
+            scripts: Vec::new(),
+        }
+    }
+
     fn judge(page: &str, script: Script, direct: &CallRecord, meshed: &CallRecord) -> Comparison {
         let script = Script {
             status: 200,
             down: 9,
             ..script
         };
-        let round = Round {
-            number: 0,
-            client: Client::Curl,
-            server: Server::Go,
-            scripts: Vec::new(),
-        };
-        compare(&Manual::parse(page), &round, &script, Route::OneZone, direct, meshed)
+        compare(&Manual::parse(page), &round(Server::Go), &script, Route::OneZone, direct, meshed)
     }
 
     fn broken(framing: Framing, reset: bool) -> Script {
@@ -213,17 +223,25 @@ mod tests {
         };
         for (script, meshed) in [
             (Script::default(), response(200, 8)),
-            (Script::default(), short_request),
             (cancelled, response(200, 8)),
             (broken(Framing::Chunks, true), response(200, 5)),
             (broken(Framing::Close, false), response(200, 4)),
         ] {
-            assert!(matches!(judge(&page, script, &response(200, 9), &meshed), Comparison::Wrong(_)));
+            assert!(!is_open_fault(&round(Server::Go), &script, true));
+            assert_eq!(judge(&page, script, &response(200, 9), &meshed), Comparison::OtherBytes);
         }
+        assert!(matches!(
+            judge(&page, Script::default(), &response(200, 9), &short_request),
+            Comparison::Wrong(_)
+        ));
         assert_eq!(judge("", Script::default(), &response(200, 9), &response(200, 9)), Comparison::Same);
-        assert_eq!(
-            judge("", broken(Framing::Close, true), &error(), &response(200, 5)),
-            Comparison::OpenFault
-        );
+    }
+
+    #[test]
+    fn open_fault_needs_a_reset_that_only_http_or_a_relay_loses() {
+        let reset = broken(Framing::Close, true);
+        assert!(is_open_fault(&round(Server::Go), &reset, false));
+        assert!(is_open_fault(&round(Server::GoTcp), &reset, true));
+        assert!(!is_open_fault(&round(Server::GoTcp), &reset, false));
     }
 }

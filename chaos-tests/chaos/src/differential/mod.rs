@@ -137,7 +137,7 @@ pub fn run(options: &Options, seed: u64, bin: &Path) -> anyhow::Result<bool> {
             let titles = Vec::from_iter(rounds.iter().map(title));
             println!("{:4} s  step {step}: {}", began.elapsed().as_secs(), titles.join(", "));
             for (round, records) in rounds.iter().zip(records) {
-                judge_round(&manual, round, &records, &mut tally);
+                judge_round(&testbed, &manual, round, &records, &mut tally);
             }
         }
         for (row, count) in &tally.explained {
@@ -263,19 +263,18 @@ async fn run_round(testbed: &Testbed, clients: &Clients, round: &Round) -> anyho
     Ok(endings.into_iter().map(|calls| calls.into_iter().map(record).collect()).collect())
 }
 
-fn judge_round(manual: &Manual, round: &Round, records: &[Vec<CallRecord>], tally: &mut Tally) {
+fn judge_round(testbed: &Testbed, manual: &Manual, round: &Round, records: &[Vec<CallRecord>], tally: &mut Tally) {
     for (route, meshed) in Route::all_to(round.server).iter().zip(records).skip(1) {
         let mut wrong = Vec::new();
         for (script, (direct, meshed)) in round.scripts.iter().zip(records[0].iter().zip(meshed)) {
             tally.calls += 1;
+            let describe = |what: &str| format!("\n  {what}\n    {}\n    direct: {direct:?}\n    meshed: {meshed:?}", script.query());
             match judge::compare(manual, round, script, *route, direct, meshed) {
+                Comparison::OtherBytes if judge::is_open_fault(round, script, testbed.is_relayed(*route)) => tally.open_faults += 1,
                 Comparison::Same => {}
                 Comparison::Explained(row) => *tally.explained.entry(row).or_default() += 1,
-                Comparison::OpenFault => tally.open_faults += 1,
-                Comparison::Wrong(what) => wrong.push(format!(
-                    "\n  {what}\n    {}\n    direct: {direct:?}\n    meshed: {meshed:?}",
-                    script.query()
-                )),
+                Comparison::OtherBytes => wrong.push(describe("a success with other bytes than the server sent")),
+                Comparison::Wrong(what) => wrong.push(describe(&what)),
             }
         }
         let examples = (!wrong.is_empty()).then(|| format!("{} calls differ{}", wrong.len(), wrong[..wrong.len().min(EXAMPLES)].concat()));

@@ -140,9 +140,10 @@ impl Round {
         } else {
             500
         };
+        let many = ((most / 8).max(12), 600 * KB);
         let (count, largest) = match is_burst {
             true => (rng.random_range(most * 3 / 4..=most), 4 * KB),
-            false => pick(rng, &[(2, 12_000 * KB), (6, 3000 * KB), (12, 700 * KB)]),
+            false => pick(rng, &[(2, 12_000 * KB), (6, 3000 * KB), many, many]),
         };
         let mut rate = || pick(rng, &[0.0, 0.2, 0.9]);
         let [uploads, chunked, close, http_1_0, cancels, early, delays, breaks, trailers, errors] = [(); 10].map(|()| rate());

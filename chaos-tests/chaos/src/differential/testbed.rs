@@ -62,6 +62,7 @@ impl Endpoint {
 pub(super) struct Testbed {
     _servers: Vec<Child>,
     pub clouds: Clouds,
+    is_hidden: bool,
 }
 
 impl Testbed {
@@ -98,7 +99,16 @@ impl Testbed {
         ] {
             clouds.start_sidecar(zone, (workload, workload), ip, networking).await?;
         }
-        Ok(Self { _servers: servers, clouds })
+        Ok(Self {
+            _servers: servers,
+            clouds,
+            is_hidden,
+        })
+    }
+
+    /// Whether a route passes a relay. Its Envoy and its `zone-ingress` share a Unix socket, which has no reset.
+    pub(super) fn is_relayed(&self, route: Route) -> bool {
+        self.is_hidden && route == Route::TwoZones
     }
 
     pub(super) fn endpoint(&self, route: Route, server: Server) -> Endpoint {
