@@ -79,7 +79,7 @@ impl MergedDetection {
 }
 
 /// Returns what keeps the settings from ejecting an instance, and the advice.
-fn obstacle(merged: &MergedDetection, policy: &Policy, target: &TargetRef, survey: &Survey) -> Option<(String, &'static str)> {
+fn obstacle(merged: &MergedDetection, policy: &Policy, target: &TargetRef, survey: &Survey) -> Option<(String, String)> {
     let percent = merged.get("/maxEjectionPercent").and_then(Value::as_u64);
     // A limit of 0 is meant to eject nothing.
     if merged.is_on("/disabled") || percent == Some(0) {
@@ -87,9 +87,10 @@ fn obstacle(merged: &MergedDetection, policy: &Policy, target: &TargetRef, surve
     }
     let Some(for_detector) = merged.instances_for_a_detector() else {
         let advice = "Give a detector a number in `consecutive`. `localOriginFailures` also needs `splitExternalAndLocalErrors: true`";
-        return Some(("has no detector that works".to_owned(), advice));
+        return Some(("has no detector that works".to_owned(), advice.to_owned()));
     };
-    let for_percent = 100_u64.div_ceil(percent.unwrap_or(DEFAULT_PERCENT));
+    let limit = percent.unwrap_or(DEFAULT_PERCENT);
+    let for_percent = 100_u64.div_ceil(limit);
     let needed = for_percent.max(for_detector);
     let services = instances(policy, target, survey);
     let small = Vec::from_iter(services.iter().filter(|(_, count)| *count < needed));
@@ -101,14 +102,12 @@ fn obstacle(merged: &MergedDetection, policy: &Policy, target: &TargetRef, surve
     if !small.is_empty() {
         what += &format!(
             ", such as {}",
-            listed(small.iter().map(|(title, count)| format!("{title} ({count})")))
+            listed(small.iter().map(|(title, count)| format!("{title} with {count}")))
         );
     }
     let advice = match for_percent >= for_detector {
-        true => {
-            "Raise `maxEjectionPercent`, which is 10 by default: 50 ejects one of two instances, and 100 lets an only instance fail over"
-        }
-        false => "Lower `minimumHosts` of the detector, which is 5 by default",
+        true => format!("Raise `maxEjectionPercent` from {limit}. One of two instances needs 50, and an only instance 100"),
+        false => format!("Lower `minimumHosts` of the detector from {for_detector}"),
     };
     Some((what, advice))
 }
@@ -129,6 +128,7 @@ fn instances(policy: &Policy, target: &TargetRef, survey: &Survey) -> Vec<(Strin
     };
     let counted = services
         .with_labels(kind, &labels)
+        .filter(|service| !service.ports().is_empty())
         .map(|service| (survey.title(service.resource()), count(service)));
     counted.filter(|(_, count)| *count > 0).collect()
 }

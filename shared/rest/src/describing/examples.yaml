@@ -74,7 +74,7 @@ spec:
   to:
     - targetRef: {kind: MeshService, labels: {kuma.io/display-name: backend}}
       default:
-        connectionLimits: {maxConnections: 100, maxPendingRequests: 50}
+        connectionLimits: {maxRequests: 100}
         outlierDetection: {interval: 5s, baseEjectionTime: 30s, maxEjectionPercent: 50, detectors: {totalFailures: {consecutive: 5}}}
 ---
 type: MeshExternalService

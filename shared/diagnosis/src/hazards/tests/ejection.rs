@@ -34,9 +34,9 @@ fn after_five_errors(percent: Option<u32>) -> Value {
 fn ejection_limit_below_one_instance_is_reported_by_the_write_and_by_check() {
     for (instances, percent, needed) in [(3, None, 10), (9, None, 10), (3, Some(33), 4), (1, Some(50), 2)] {
         let mut mesh = mesh_with_web(instances);
-        let parts = [
-            &format!("fewer than {needed} instances, such as web in east ({instances})"),
-            "maxEjectionPercent",
+        let parts: [&str; 2] = [
+            &format!("fewer than {needed} instances, such as web in east with {instances}"),
+            &format!("`maxEjectionPercent` from {}", percent.unwrap_or(10)),
         ];
         one(&write_breaker(&mut mesh, "a", after_five_errors(percent)), &parts);
         one(&checked(&mesh, "no-effect"), &parts);
