@@ -178,7 +178,7 @@ async fn fifty_first_calls_succeed_and_each_policy_sees_them_once() {
         Vec::from_iter((calls != [50; 4]).then(|| picture.to_string()))
     })
     .await;
-    assert_eq!(web.number(&mesh, "cluster_manager.active_clusters").await, 2 + 2 + 5 * 4 + 4);
+    assert_eq!(web.number(&mesh, "cluster_manager.active_clusters").await, 3 + 2 + 5 * 4 + 4);
 
     let heap = web.number(&mesh, "fixed_heap.pressure").await;
     assert!((1..90).contains(&heap), "{heap} % of the memory limit");

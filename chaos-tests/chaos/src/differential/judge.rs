@@ -57,7 +57,7 @@ pub(super) fn compare(
     }
 }
 
-/// Whether a call meets the manual's open fault: its broken response looks complete, because a proxy turns a reset into an orderly close.
+/// Whether a call meets the manual's first open fault: its broken response looks complete, because a proxy turns a reset into an orderly close.
 /// No setting of Envoy 1.40 changes that for HTTP.
 /// Source: Envoy, `CodecClient::onEvent` in `source/common/http/codec_client.cc`, and `ConnectionManagerImpl::doEndStream`.
 pub(super) fn is_open_fault(round: &Round, script: &Script, is_relayed: bool) -> bool {
@@ -134,7 +134,7 @@ fn rows(round: &Round, script: &Script) -> impl Iterator<Item = &'static str> {
             is_http && script.early && [Client::Python, Client::Java].contains(&round.client),
         ),
         (
-            "a gRPC server ends a call before its client does, and the client has not read over 64 KiB",
+            "a gRPC server ends a call before its client does, and over 64 KiB wait for the client",
             round.server.protocol() == Protocol::Grpc && script.early && script.down > 60_000,
         ),
         // Source: <https://github.com/grpc/grpc/issues/19655>.

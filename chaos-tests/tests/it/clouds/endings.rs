@@ -196,7 +196,7 @@ async fn only_strangers_lose_their_connection_for_a_flood(clouds: &Clouds) {
 }
 
 async fn uploading_client_reads_an_early_response(clouds: &Clouds) {
-    let (size, head) = (30 << 20, "POST / HTTP/1.1\r\nhost: a\r\n");
+    let (size, head) = (8 << 20, "POST / HTTP/1.1\r\nhost: a\r\n");
     let with_length = format!("{head}content-length: {size}\r\n\r\n{}", "a".repeat(size));
     let chunked = format!(
         "{head}transfer-encoding: chunked\r\n\r\n{size:x}\r\n{}\r\n0\r\n\r\n",
@@ -206,6 +206,15 @@ async fn uploading_client_reads_an_early_response(clouds: &Clouds) {
         for request in [&with_length, &chunked] {
             assert_eq!(status(clouds, address, request.as_bytes()).await, "401", "{address:?}");
         }
+    }
+    // The client must not take a discarded upload for a success.
+    let accepted = format!(
+        "{head}authorization: NTLM secret\r\ncontent-length: {}\r\n\r\n{}",
+        8 * size,
+        "a".repeat(8 * size)
+    );
+    for address in [SHOP, INBOUND, GATEWAY] {
+        assert_ne!(status(clouds, address, accepted.as_bytes()).await, "200", "{address:?}");
     }
     // An upload that pauses, or that never ends, holds the response back only for a time.
     let endless = format!("{head}content-length: {}\r\n\r\n", u64::MAX / 4);

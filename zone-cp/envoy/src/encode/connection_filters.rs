@@ -55,10 +55,10 @@ pub(super) fn filter(separates_logins: bool) -> HttpFilter {
     };
     let uploads = vec![header("content-length", LARGE_BODY), chunked];
     let login = separates_logins.then(|| {
-        let filters = [own_connections()].into_iter().chain(lingering::filters());
-        run(Some(header("authorization", CONNECTION_LOGIN)), filters.collect())
+        let filters = vec![own_connections(), lingering::filter()];
+        run(Some(header("authorization", CONNECTION_LOGIN)), filters)
     });
-    let upload = run(predicate::join(uploads, MatchType::OrMatcher), lingering::filters().into());
+    let upload = run(predicate::join(uploads, MatchType::OrMatcher), vec![lingering::filter()]);
     let matchers = login.into_iter().chain([upload]).collect();
     let composite = Composite {
         matcher: Some(Matcher {

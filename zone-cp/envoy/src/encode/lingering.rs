@@ -1,15 +1,17 @@
 //! Lets an HTTP/1 client read a response that comes during its upload, as nginx's `lingering_close` does.
 //!
 //! Envoy closes such a connection after the response. The unread upload then causes a reset, and a client that is writing reports that
-//! instead of the response. So two Lua filters hold back the end of the response:
+//! instead of the response. So a Lua filter holds back the end of the response, and meanwhile Envoy discards the upload. The filter cannot
+//! see when the upload ends, so it waits for a fixed time:
 //!
-//! 1. `upload.lua` discards the rest of the upload, until it ends, pauses for 250 ms, or has gone on for 2 s.
-//! 2. If it still goes on, Envoy stops reading for 250 ms. The client then waits for its socket, and sees the response before the reset.
-//! 3. Meanwhile `gate.lua` keeps the upload from the router, which would replace the response by a 503. It is a filter of its own, because
-//!    a Lua filter that waits cannot discard.
+//! | response | time | reason |
+//! |---|---|---|
+//! | a body with a length | 1 s | The client already has all of it, so it does not wait. |
+//! | any other | 250 ms | The client waits for the end. |
+//! | a success, for an upload of 1 MB or more | none | The application may have meant to read on. The client must notice the cut. |
 //!
-//! Lua has no timer. So the filters call [`TIMER`], whose connections fail at once, and retry until the call's timeout.
-//! Source: Envoy, `Filter::decodeData` in `source/common/router/router.cc`, and `configuration/http/http_filters/lua_filter`.
+//! Lua has no timer. So the filter calls [`TIMER`], whose connections fail at once, and retries until the call's timeout.
+//! Source: Envoy, `FilterManager::commonEncodePrefix` in `source/common/http/filter_manager.cc`, and `configuration/http/http_filters/lua_filter`.
 
 use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
 use serde_json::{Value, json};
@@ -17,17 +19,15 @@ use ursa_policy::defaults::CONNECTION_LIMIT;
 
 use super::renewal::shared_script;
 
-/// The name of the cluster that `common.lua` calls in order to wait.
+const FILTER: &str = "ursa.lingering";
+/// The name of the cluster that `lingering.lua` calls in order to wait.
 const TIMER: &str = "system_timer";
 
-/// Builds the two filters, in their order.
-pub(super) fn filters() -> [TypedExtensionConfig; 2] {
-    let upload = concat!(include_str!("lingering/common.lua"), include_str!("lingering/upload.lua"));
-    let gate = concat!(include_str!("lingering/common.lua"), include_str!("lingering/gate.lua"));
-    [("ursa.lingering.upload", upload), ("ursa.lingering.gate", gate)].map(|(name, source)| TypedExtensionConfig {
-        name: name.into(),
-        typed_config: Some(shared_script(name, source, None)),
-    })
+pub(super) fn filter() -> TypedExtensionConfig {
+    TypedExtensionConfig {
+        name: FILTER.into(),
+        typed_config: Some(shared_script(FILTER, include_str!("lingering.lua"), None)),
+    }
 }
 
 /// Builds the cluster [`TIMER`] for a bootstrap. Its failures mean nothing, so it has no statistics.
