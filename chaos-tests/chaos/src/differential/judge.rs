@@ -134,8 +134,8 @@ fn rows(round: &Round, script: &Script) -> impl Iterator<Item = &'static str> {
             is_http && script.early && [Client::Python, Client::Java].contains(&round.client),
         ),
         (
-            "a gRPC server ends a call before its client does, and over 64 KiB wait for the client",
-            round.server.protocol() == Protocol::Grpc && script.early && script.down > 60_000,
+            "a gRPC server ends a call before its client does, while a slow reader or a full connection holds its messages in a proxy",
+            round.server.protocol() == Protocol::Grpc && script.early,
         ),
         // Source: <https://github.com/grpc/grpc/issues/19655>.
         (
