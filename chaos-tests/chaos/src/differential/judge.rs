@@ -10,11 +10,11 @@ use super::testbed::Route;
 /// The number of cancelled calls from which a gateway may take a round for an attack.
 const MANY_CANCELLATIONS: usize = 200;
 
-/// What both sides saw of one call.
+/// The results of one call at its client and at its server.
 #[derive(Clone, Debug)]
 pub(super) struct CallRecord {
     pub ending: Ending,
-    /// What the server has printed for each delivery of the request.
+    /// The report of the server for each delivery of the request.
     pub received: Vec<String>,
 }
 

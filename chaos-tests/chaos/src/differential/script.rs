@@ -28,7 +28,7 @@ pub(super) enum Framing {
     Close,
 }
 
-/// What the client and the server of one call do.
+/// The behaviour of the client and the server in one call.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Script {
     /// The size of the request's body, if it has one.
