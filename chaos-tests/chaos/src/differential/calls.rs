@@ -185,12 +185,15 @@ fn command(client: Client, at: &Endpoint, url: &str, script: &Script) -> Command
 async fn run_command(client: Client, at: &Endpoint, url: &str, script: &Script) -> anyhow::Result<Ending> {
     let started = at.host.start(command(client, at, url, script)).await;
     let mut process = started.with_context(|| format!("cannot start the client {client:?}"))?;
-    let (mut input, mut output) = process.stdin.take().zip(process.stdout.take()).context("a client has no pipes")?;
-    let write = async move {
+    // The input outlives a command that is killed. Otherwise the command could take its end for the end of the upload.
+    let (mut open_input, mut output) = (process.stdin.take(), process.stdout.take().context("a client has no pipes")?);
+    let write = async {
+        let input = open_input.as_mut().ok_or(std::io::ErrorKind::BrokenPipe)?;
         for (index, piece) in script::body(script.up.unwrap_or_default()).chunks(PIECE).enumerate() {
             pause(script.client_write, index * PIECE, piece.len()).await;
             input.write_all(piece).await?;
         }
+        open_input = None;
         std::io::Result::Ok(())
     };
     let read = async {
