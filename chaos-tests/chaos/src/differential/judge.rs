@@ -9,6 +9,8 @@ use super::testbed::Route;
 
 /// The number of cancelled calls from which a gateway may take a round for an attack.
 const MANY_CANCELLATIONS: usize = 200;
+/// The size of a body that fills no socket.
+const SMALL_BODY: usize = 16_000;
 
 /// The results of one call at its client and at its server.
 #[derive(Clone, Debug)]
@@ -136,6 +138,11 @@ fn rows(round: &Round, script: &Script) -> impl Iterator<Item = &'static str> {
         (
             "a gRPC server ends a call before its client does, while a slow reader or a full connection holds its messages in a proxy",
             round.server.protocol() == Protocol::Grpc && script.early,
+        ),
+        // Source: Envoy, `SslSocket::shutdownSsl` in `source/common/tls/ssl_socket.cc`, which never repeats a `close_notify` that would block.
+        (
+            "a TCP peer ends its data while the other still reads slowly",
+            round.server == Server::GoTcp && script.down.max(script.up.unwrap_or_default()) > SMALL_BODY,
         ),
         // Source: <https://github.com/grpc/grpc/issues/19655>.
         (
