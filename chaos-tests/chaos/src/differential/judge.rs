@@ -99,7 +99,8 @@ fn differences(round: &Round, script: &Script, direct: &CallRecord, meshed: &Cal
         all.push(format!("the application gets the request {} times", meshed.received.len()));
     }
     // The time decides how a cancelled call ends. It also decides whether a direct client reads an early response before a reset.
-    let is_open = script.cancel.is_some() || (script.early && matches!(direct.ending, Ending::Error(_)));
+    let is_cancelled = script.cancel.is_some() || [direct, meshed].iter().any(|call| has_foreign_deadline(round, call));
+    let is_open = is_cancelled || (script.early && matches!(direct.ending, Ending::Error(_)));
     match (&direct.ending, &meshed.ending) {
         (_, Ending::Hang) => all.push("the call hangs".into()),
         _ if is_open => {}
@@ -116,6 +117,13 @@ fn differences(round: &Round, script: &Script, direct: &CallRecord, meshed: &Cal
         }
     }
     all
+}
+
+/// Whether a call has failed with a deadline of Go's HTTP client, which no proxy can cause. That client sometimes passes the error of a
+/// cancelled call to the next call on its connection.
+fn has_foreign_deadline(round: &Round, call: &CallRecord) -> bool {
+    let is_go_http = round.client == Client::Go && round.server.protocol() == Protocol::Http;
+    is_go_http && matches!(&call.ending, Ending::Error(text) if text.ends_with("context deadline exceeded"))
 }
 
 /// Yields the names of the manual's rows that are about what this call does.
