@@ -17,7 +17,7 @@ use ursa_runtime::{CancellationToken, OnExit, heartbeat};
 use super::{Request, SIDECAR_SOCKET};
 
 /// The address that the sidecar connects to, to test whether the redirection rules are installed. The rules redirect this address to the
-/// sidecar's DNS resolver (`shared/redirect/src/ursa.nft`).
+/// sidecar's DNS resolver (`dataplane/redirect/src/ursa.nft`).
 const PROBE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(243, 255, 255, 254), 53);
 /// Interval and timeout of the probes. The sidecar has no permission to watch the rules, so it must poll.
 const PROBE_EVERY: Duration = Duration::from_millis(200);

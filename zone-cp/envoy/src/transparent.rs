@@ -3,7 +3,7 @@
 //! incoming connections.
 //!
 //! The listeners at virtual IPs are in [`crate::outbound`], and names and addresses are in
-//! [`ursa_zone_world::directory`]. `dataplane transparent-proxy` (`shared/redirect`) sets up the
+//! [`ursa_zone_world::directory`]. `dataplane transparent-proxy` (`dataplane/redirect`) sets up the
 //! redirection. Source: Kuma, `pkg/xds/generator/transparent_proxy_generator.go`; Envoy, "Original
 //! destination".
 

@@ -13,7 +13,7 @@ use crate::clusters::kubectl::{Cluster, Object, decode, run};
 use crate::clusters::waiting::require;
 use crate::terminal::warn;
 
-/// The first Linux with ranges in several fields of an nftables set, which `free_user_ports` in `shared/redirect/src/ursa.nft` has.
+/// The first Linux with ranges in several fields of an nftables set, which `free_user_ports` in `dataplane/redirect/src/ursa.nft` has.
 /// Source: Linux commit f3a2181e16f1, "netfilter: nf_tables: Support for sets with multiple ranged fields".
 const OLDEST_KERNEL: (u32, u32) = (5, 6);
 
