@@ -49,24 +49,22 @@ lint-tools:
 	@.ci/prerequisites lint
 	@.ci/tools cargo-nextest cargo-deny ruff mypy
 
-# Without --workspace: the root's default members, which leave out the simulation (Cargo.toml says why).
 build: basics ## first: build every program
 	$(CARGO) build --locked --bins
 
 # Copies, because a later build replaces the programs in $(TARGET)/debug while a check may be running them.
-# The file `commit` tells `make nightly` their source. It is empty for a checkout with changes. `simulate` may be left from an older build.
+# The file `commit` tells `make nightly` their source. It is empty for a checkout with changes.
 programs: ## package: build every program and copy it to target/programs, for PROGRAMS=target/programs
 	@rm -rf $(TARGET)/programs && mkdir -p $(TARGET)/programs
 	@.ci/nightly commit >$(TARGET)/programs/begun 2>/dev/null || true
 	@$(MAKE) --no-print-directory build
 	@$(cluster_tests)
 	$(call static_plugin)
-	@find $(TARGET)/debug -maxdepth 1 -type f -executable ! -name simulate -exec cp -t $(TARGET)/programs {} +
+	@find $(TARGET)/debug -maxdepth 1 -type f -executable -exec cp -t $(TARGET)/programs {} +
 	@.ci/nightly commit 2>/dev/null | grep -xFf $(TARGET)/programs/begun >$(TARGET)/programs/commit || true; rm $(TARGET)/programs/begun
 
 build-tests: prerequisites
 	@.ci/build-tests
-	@.ci/build-tests -p ursa-simulation
 
 # What the demo runs, and no more.
 demo-programs: basics
@@ -104,13 +102,11 @@ demo-names: prerequisites ## demo: an application calls services by name, in a n
 	@$(MAKE) --no-print-directory -j2 envoy demo-programs
 	@exec $(BIN)/demo --by-name --envoy "$(envoy_bin)" --out $(TARGET)/names $(if $(filter-out 0,$(CHECK)),--check) $(if $(SLACK),--slack $(SLACK))
 
-# The simulation is a build of its own: its store has hooks for faults, which no program has.
 # nextest does not run the examples in doc comments.
 test: prerequisites envoy ## first: run all tests except those of make nightly | SLACK=n allows more time on a busy machine
 	@.ci/testable
 	@.ci/tools cargo-nextest
 	@failed=0; rm -f target/nextest/default/junit.xml; ALLOW_SKIPS=1 ENVOY_BIN="$(envoy_bin)" $(CARGO) nextest run --locked || failed=1; \
-	  $(CARGO) nextest run --locked -p ursa-simulation --profile simulation || failed=1; \
 	  $(CARGO) test --locked --quiet --no-fail-fast --doc -p ursa-features -p ursa-runtime -p ursa-store || failed=1; \
 	  source .ci/lib.sh; list_skipped; exit $$failed
 
@@ -171,7 +167,6 @@ endif
 lint: lint-tools ## test: check format, clippy, scripts, dependencies and fences; changes no source
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --all-targets --locked -- -D warnings
-	$(CARGO) clippy -p ursa-simulation --all-targets --locked -- -D warnings
 	@$(MAKE) --no-print-directory lint-scripts lint-dependencies
 	$(CARGO) test --locked -p ursa-features -p ursa-fences
 

@@ -39,8 +39,7 @@ chaos-list: $(if $(PROGRAMS),,build) ## fault: list the chaos scenarios
 chaos-kills: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: kill the leader repeatedly under writes and traffic | N=20
 	@$(chaos_run) leader-kill --rounds $(or $(N),20)
 
-# `make programs` does not build the simulation, so PROGRAMS may lack it.
-simulate = $(or $(if $(PROGRAMS),$(wildcard $(PROGRAMS)/simulate)),$(CARGO) build --locked -p ursa-simulation; $(TARGET)/debug/simulate)
+simulate = $(if $(PROGRAMS),,$(CARGO) build --locked --bin simulate;) $(BIN)/simulate
 
 simulate: prerequisites ## fault: run the store on simulated time, network and disks | SEEDS=200 FROM=1, or SEED=n for one seed with its trace
 	@$(simulate) $(if $(SEED),one --seed $(SEED),seeds --seeds $(or $(SEEDS),200) --from $(or $(FROM),1))
@@ -49,5 +48,5 @@ simulate-quiet: prerequisites ## fault: check that a simulated hour without faul
 	@$(simulate) quiet $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES))
 
 simulate-defects: prerequisites ## fault: plant known defects in the store, and show which check finds each | DEFECT=name
-	@$(CARGO) build --locked -p ursa-simulation --features defects
+	@$(CARGO) build --locked --bin simulate --features ursa-simulation/defects
 	@$(TARGET)/debug/simulate defects $(DEFECT)

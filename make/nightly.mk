@@ -43,6 +43,6 @@ endif
 
 RUN_ELSEWHERE := $(RENEWALS) | ($(WITH_KUMA)) | test(/^providers::/) | package(=ursa-cluster-tests) | package(=ursa-migrate)
 # Two child processes of other tests, and the writer of a fixture.
-NO_TESTS := test(=agent::agent) | test(=tests::files::child) | test(=tests::older::a_folder_for_later_programs)
+NO_TESTS := test(=agent::agent) | test(=files::child) | test(=older::a_folder_for_later_programs)
 test-ignored: prerequisites envoy ## test: run the ignored tests that have no other target; most are measurements
 	$(nextest) --run-ignored only --test-threads 1 -E 'not ($(RUN_ELSEWHERE) | $(NO_TESTS))'

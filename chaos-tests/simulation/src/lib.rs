@@ -20,6 +20,7 @@
 //! - [`children`]: many seeds. [`process_pause`]: paused processes.
 //!
 //! TLS, HTTP/2, sled and real files are not simulated. The tests of the store and the scenarios of `chaos-tests` cover them.
+#![cfg(debug_assertions)] // Without them, the store has no hooks for faults.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")

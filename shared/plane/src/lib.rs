@@ -31,10 +31,10 @@ mod shutdown;
 mod status;
 mod tokens;
 
-// Fail the build if the store's fault injection or its deliberate bugs are compiled in. Only the simulation tests may use them.
+// Fail the build if the store's deliberate bugs are compiled in. Only the simulation may use them.
 const _: () = assert!(
-    !ursa_store::HAS_HOOKS && !ursa_store::defects::COMPILED,
-    "no program is built with the features `testing` and `defects` of ursa-store: leave out --workspace, or name the packages"
+    !ursa_store::defects::COMPILED,
+    "no program is built with the feature `defects` of ursa-store: leave out --all-features"
 );
 
 pub use host::{Host, HostConfig, hostname};

@@ -17,14 +17,15 @@ use crate::entry::EntryId;
 /// The lowest feature level. A state that stores no feature level is at this level.
 pub(crate) const FIRST: u32 = 1;
 /// A feature level that exists only for upgrade tests. At this level, encoded commands start with a different version byte.
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(test, debug_assertions))]
 pub(crate) const EXAMPLE: u32 = 9;
 
 /// The encoding version that this program writes.
 const VERSION: u8 = 1;
-/// The encoding version of commands at feature level [`EXAMPLE`] and above. No released program supports that level.
-#[cfg(any(test, feature = "testing"))]
-const VERSION_OF_EXAMPLE: u8 = 2;
+/// The encoding version of commands at feature level [`EXAMPLE`] and above. No release will use it, so a program with
+/// the hooks refuses the entries of a newer release as one without them does.
+#[cfg(any(test, debug_assertions))]
+const VERSION_OF_EXAMPLE: u8 = u8::MAX;
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERS: u8 = 2;
@@ -194,7 +195,7 @@ pub struct StoredMembers {
 
 /// Version of the command encoding at a feature level.
 fn version_at(level: u32) -> u8 {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, debug_assertions))]
     if level >= EXAMPLE {
         return VERSION_OF_EXAMPLE;
     }
@@ -203,7 +204,7 @@ fn version_at(level: u32) -> u8 {
 }
 
 fn is_known(version: u8) -> bool {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, debug_assertions))]
     if version == VERSION_OF_EXAMPLE {
         return true;
     }

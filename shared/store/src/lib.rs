@@ -11,6 +11,7 @@
 //! - [`seal`]: encryption at rest. [`local`]: the node's own database, in sled, for events and other data that may be lost.
 //! - [`folder`]: the data folder, and to whom it belongs. [`level`]: feature levels, for rolling upgrades.
 //! - [`disk`]: file access, real and simulated. [`codec`]: the encoding of entries. [`defects`]: seeded defects for the simulation.
+//! - `testing`: hooks for faults. They exist only with `debug_assertions`, so not in a release, and only a test's code can turn one on.
 //!
 //! Functions that call into Raft return a `BoxFuture` instead of being `async`, to save compile time. The body of an `async fn` is compiled
 //! again, with all of openraft, in each crate that awaits it. Behind a `dyn`, it is compiled only once, in this crate.
@@ -30,8 +31,9 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
-/// Whether this build contains the fault-injection hooks. Only builds for tests and the simulation may contain them.
-pub const HAS_HOOKS: bool = cfg!(feature = "testing");
+// The unit tests share `tests/it/support`, which names this crate from outside.
+#[cfg(test)]
+extern crate self as ursa_store;
 
 mod background;
 pub mod backup;
@@ -49,7 +51,7 @@ mod raft;
 pub mod seal;
 pub mod snapshot;
 pub mod store;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(test, debug_assertions))]
 pub mod testing;
 #[cfg(test)]
 mod tests;

@@ -97,10 +97,10 @@ pub struct StoreConfig {
     /// Returns the feature level that the stored resources need. It runs every two seconds, so it must be quick. Default: the first level.
     pub needed_level: fn(&View) -> u32,
     /// For tests: a transport to use instead of the real network connections to the other members.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, debug_assertions))]
     pub transport: Option<Arc<dyn crate::testing::Transport>>,
     /// For tests: the range of feature levels that the node supports, instead of the range of this build.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, debug_assertions))]
     pub levels: Levels,
 }
 
@@ -121,18 +121,18 @@ impl StoreConfig {
             recovery_timeout: Duration::from_secs(60),
             encryption: Some(Encryption::default()),
             needed_level: |_| crate::level::FIRST,
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(any(test, debug_assertions))]
             transport: None,
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(any(test, debug_assertions))]
             levels: Levels::BUILT,
         }
     }
 
     /// The feature levels that this program knows.
     pub(crate) fn levels(&self) -> Levels {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         return self.levels;
-        #[cfg(not(any(test, feature = "testing")))]
+        #[cfg(not(any(test, debug_assertions)))]
         Levels::BUILT
     }
 }

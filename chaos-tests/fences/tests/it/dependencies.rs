@@ -220,23 +220,59 @@ fn compiled(args: &[&str]) -> BTreeSet<(String, String)> {
         .collect()
 }
 
-/// Tests must start the programs as they are shipped. So `cargo test` must enable none of our features, such as the store's fault hooks.
+/// Tests must start the programs as they are shipped. So `cargo test` must enable none of our features, such as the store's `defects`.
 #[test]
 fn tests_run_the_programs_as_they_ship() {
-    let features = |args: &[&str]| {
-        let ours = compiled(args).into_iter().filter(|(package, _)| package.starts_with("ursa-"));
-        ours.filter(|(_, features)| !features.is_empty())
-            .map(|(package, features)| format!("{}: {features}", package.split(' ').next().unwrap_or_default()))
-            .collect::<BTreeSet<_>>()
-    };
-    assert_eq!(features(&[]), BTreeSet::new());
-    assert_eq!(
-        features(&["-p", "ursa-simulation"]),
-        BTreeSet::from(["ursa-store: testing".to_owned()])
-    );
+    let ours: Vec<_> = compiled(&[])
+        .into_iter()
+        .filter(|(package, _)| package.starts_with("ursa-"))
+        .collect();
+    assert!(ours.len() > 30, "only {} packages", ours.len());
+    let with_features = ours.iter().filter(|(_, features)| !features.is_empty());
+    assert_eq!(with_features.collect::<Vec<_>>(), Vec::<&(String, String)>::new());
 }
 
-/// Checks that the demo and the simulation build third-party packages with the same features as `cargo test`. Otherwise Cargo rebuilds
+/// Returns the source files that rustc reads for the store. It lists them before it fails for want of the dependencies.
+fn store_sources(debug_assertions: &str) -> BTreeSet<String> {
+    let listed = Command::new("rustc")
+        .args(["--edition=2024", "--crate-type=lib", "--emit=dep-info=-", "lib.rs"])
+        .arg(format!("-Cdebug-assertions={debug_assertions}"))
+        .current_dir(root().join("shared/store/src"))
+        .output()
+        .unwrap();
+    let listed = String::from_utf8(listed.stdout).unwrap();
+    listed
+        .lines()
+        .filter_map(|line| line.strip_suffix(':'))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// `make check-workspace` shows that the programs compile without these files.
+#[test]
+fn release_builds_have_no_hooks_for_faults() {
+    let (dev, release) = (store_sources("on"), store_sources("off"));
+    assert!(release.contains("store.rs"), "{release:?}");
+    for hooks in [
+        "disk/sim.rs",
+        "log/testing.rs",
+        "net/faults.rs",
+        "net/transport.rs",
+        "testing/mod.rs",
+    ] {
+        assert!(dev.contains(hooks), "{hooks} is not in {dev:?}");
+        assert!(!release.contains(hooks), "{hooks} is compiled without debug assertions");
+    }
+    // The profile `release` has no debug assertions unless a setting turns them on.
+    for file in ["Cargo.toml", ".cargo/config.toml"] {
+        let text = std::fs::read_to_string(root().join(file)).unwrap();
+        for table in text.split("\n[").filter(|table| !table.starts_with("profile.dev")) {
+            assert!(!table.contains("debug-assertions"), "{file}: [{table}");
+        }
+    }
+}
+
+/// Checks that the demo builds third-party packages with the same features as `cargo test`. Otherwise Cargo rebuilds
 /// those packages and their dependents. If this test fails, add the reported package as a dependency, only to enable the missing features
 /// (`shared/runtime/Cargo.toml` has examples).
 #[test]
@@ -244,11 +280,10 @@ fn what_others_wrote_is_built_once() {
     let by_tests = compiled(&[]);
     let programs: Vec<&str> = PROGRAMS.iter().flat_map(|program| ["-p", program]).collect();
     let programs = [&["-e", "normal,build", "-p", "ursa-chaos-tests"], &programs[..]].concat();
-    for built in [compiled(&programs), compiled(&["-p", "ursa-simulation"])] {
-        assert!(built.len() > 200, "only {} packages", built.len());
-        let again = built.difference(&by_tests).filter(|(package, _)| !package.starts_with("ursa-"));
-        assert_eq!(again.collect::<Vec<_>>(), Vec::<&(String, String)>::new());
-    }
+    let built = compiled(&programs);
+    assert!(built.len() > 200, "only {} packages", built.len());
+    let again = built.difference(&by_tests).filter(|(package, _)| !package.starts_with("ursa-"));
+    assert_eq!(again.collect::<Vec<_>>(), Vec::<&(String, String)>::new());
 }
 
 /// Checks that testing one crate together with `ursa-features`, as `make check` does, recompiles no dependency. If this test fails, add the
@@ -262,8 +297,7 @@ fn testing_one_crate_compiles_no_dependency_again() {
     assert_eq!(again.collect::<Vec<_>>(), Vec::<&(String, String)>::new());
 }
 
-/// Checks that every crate, apart from a few known exceptions, is a default member of the workspace. `cargo test` runs only the tests of
-/// default members, and a path dependency does not become one automatically.
+/// Checks that every crate is a default member of the workspace, because `cargo test` runs only the tests of those.
 #[test]
 fn the_tests_of_every_crate_run() {
     let metadata = output(env!("CARGO"), &["metadata", "--format-version", "1", "--no-deps", "--offline"]);
@@ -272,7 +306,7 @@ fn the_tests_of_every_crate_run() {
     let packages = metadata["packages"].as_array().unwrap().iter();
     let left_out = packages.filter(|package| !tested.contains(&package["id"]));
     let left_out = BTreeSet::from_iter(left_out.map(|package| package["name"].as_str().unwrap()));
-    assert_eq!(left_out, ["base2histogram", "ursa-features", "ursa-simulation"].into());
+    assert_eq!(left_out, BTreeSet::new());
 }
 
 #[test]

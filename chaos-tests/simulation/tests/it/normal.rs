@@ -22,11 +22,7 @@ fn features(args: &[&str]) -> Vec<String> {
 
 #[test]
 fn only_a_build_that_asks_for_them_has_defects() {
-    let normal = features(&["-p", "ursa-simulation"]);
-    assert!(
-        normal.iter().any(|feature| feature == "testing"),
-        "the list was not understood: {normal:?}"
-    );
+    let normal = features(&["--workspace"]);
     assert!(!normal.iter().any(|feature| feature == "defects"), "{normal:?}");
     let asked = features(&["-p", "ursa-simulation", "--features", "defects"]);
     assert!(asked.iter().any(|feature| feature == "defects"), "{asked:?}");

@@ -8,7 +8,7 @@
 //!   reachability probes (`hello` requests) in the meantime.
 //! - When the leader resumes its role (is unmuted), it gets the same grace period for responses as a newly elected leader.
 //!
-//! With the default timings, the next write succeeds 0.8 s after the leader has lost its majority. `tests/group/faults.rs` tests three
+//! With the default timings, the next write succeeds 0.8 s after the leader has lost its majority. `tests/it/group/faults.rs` tests three
 //! cases: the leader gets no responses, gets responses to its `hello` probes but not to Raft messages, or gets late responses.
 use std::time::Duration;
 

@@ -507,7 +507,7 @@ async fn a_hundred_thousand_resources() {
     let mut state = State::default();
     state.apply(1, &ursa_state::Command::Init { history: HistoryId(1) });
     for n in 0..1000 {
-        let ops = (0..100).map(|m| crate::tests::op(&format!("m{}", n * 100 + m), n)).collect();
+        let ops = (0..100).map(|m| crate::tests::put(&format!("m{}", n * 100 + m), n)).collect();
         state.apply(n + 2, &ursa_state::Command::Change(crate::testing::changeset(NOW.0, ops)));
     }
     let identity = Identity::generate().unwrap();

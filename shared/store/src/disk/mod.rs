@@ -3,7 +3,7 @@
 //! Callers rely on only two guarantees. File content survives a power loss after `sync_data`. Creating, renaming or removing a file
 //! survives it after `sync_dir` of the file's folder. Until then the system may write the changes in any order. See fsync(2) and rename(2).
 mod real;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(test, debug_assertions))]
 mod sim;
 
 use std::fmt::Debug;
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use crate::defects::{self, Defect};
 
 pub use real::RealDisk;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(test, debug_assertions))]
 pub use sim::SimDisk;
 
 /// Nice value of threads that do background work, see nice(2). Such a thread gets about a quarter of a CPU when it competes with a busy
@@ -83,7 +83,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     }
 
     /// Simulated duration of the next sync of the log. `None` if syncs take no time.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, debug_assertions))]
     fn sync_time(&self) -> Option<std::time::Duration> {
         None
     }

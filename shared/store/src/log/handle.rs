@@ -373,7 +373,7 @@ pub(super) fn gather<E: Item>(first: Job<E>, queue: &mut mpsc::Receiver<Job<E>>,
 
 /// Sets up the log's writer for a simulated disk. The writer runs on the caller's thread, or as a task if syncs take simulated time.
 fn aside<E: Item>(writer: Writer<E>) -> Queue<E> {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, debug_assertions))]
     if writer.disk.sync_time().is_some() {
         let (sender, receiver) = mpsc::channel(writer.options.queue.max(1));
         let (running, ended) = watch::channel(());

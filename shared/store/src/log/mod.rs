@@ -27,7 +27,7 @@ mod rewrite;
 mod room;
 mod segment;
 mod segment_file;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(test, debug_assertions))]
 mod testing;
 mod writer;
 

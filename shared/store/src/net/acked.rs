@@ -9,7 +9,7 @@
 //!   such entries.
 //! - A follower with a shortened log never causes the leader to stop.
 //!
-//! `tests/group/shortened.rs` removes the end of a follower's log, both with and without the file in which the follower records what it has
+//! `tests/it/group/shortened.rs` removes the end of a follower's log, both with and without the file in which the follower records what it has
 //! acknowledged.
 use std::collections::BTreeMap;
 

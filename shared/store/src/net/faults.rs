@@ -30,29 +30,29 @@ pub enum Cut {
 
 /// The network faults that a test has injected into one node.
 #[derive(Debug)]
-pub(crate) struct Faults {
+pub struct LinkFaults {
     cuts: watch::Sender<BTreeMap<u64, Cut>>,
     /// Simulates an older version, which does not report where its log ended at startup.
-    pub(crate) hides_log_end: AtomicBool,
-    /// If set, this node responds like an older version that does not support append streams ([`super::append_stream`]).
-    pub(crate) knows_no_append_streams: AtomicBool,
+    pub hides_log_end: AtomicBool,
+    /// If set, this node responds like an older version that does not support append streams.
+    pub knows_no_append_streams: AtomicBool,
     /// If set, this node responds like an older version that does not know the call `ProposeIfCurrent`.
-    pub(crate) knows_no_follower_views: AtomicBool,
+    pub knows_no_follower_views: AtomicBool,
     /// If set, this node announces these feature levels instead of the ones that it really supports.
-    pub(crate) announces: Mutex<Option<Levels>>,
+    pub announces: Mutex<Option<Levels>>,
     /// If set, an injected fault interrupts outgoing snapshot transfers at a given byte offset.
-    snapshot: watch::Sender<Option<Stop>>,
+    snapshot: watch::Sender<Option<SnapshotFault>>,
 }
 
 /// An injected fault that interrupts the sending of a snapshot at the byte offset `at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stop {
-    pub(crate) at: u64,
+pub struct SnapshotFault {
+    pub at: u64,
     /// If true, the connection breaks once. Otherwise the transfer stalls until the fault is removed.
-    pub(crate) breaks: bool,
+    pub breaks: bool,
 }
 
-impl Default for Faults {
+impl Default for LinkFaults {
     fn default() -> Self {
         Self {
             cuts: watch::Sender::new(BTreeMap::new()),
@@ -65,8 +65,9 @@ impl Default for Faults {
     }
 }
 
-impl Faults {
-    pub(crate) fn set(&self, node: u64, cut: Option<Cut>) {
+impl LinkFaults {
+    /// Injects a fault into the link to `node`. `None` restores the link.
+    pub fn set(&self, node: u64, cut: Option<Cut>) {
         self.cuts.send_modify(|cuts| {
             match cut {
                 Some(cut) => cuts.insert(node, cut),
@@ -75,7 +76,8 @@ impl Faults {
         });
     }
 
-    pub(crate) fn stop_snapshots(&self, stop: Option<Stop>) {
+    /// Interrupts the snapshots that this node sends. `None` removes the fault.
+    pub fn stop_snapshots(&self, stop: Option<SnapshotFault>) {
         self.snapshot.send_replace(stop);
     }
 
@@ -85,11 +87,11 @@ impl Faults {
         let mut stop = self.snapshot.subscribe();
         let now = *stop.borrow_and_update();
         match now {
-            Some(Stop { at, breaks: true }) if offset >= at => {
+            Some(SnapshotFault { at, breaks: true }) if offset >= at => {
                 self.snapshot.send_replace(None);
                 false
             }
-            Some(Stop { at, breaks: false }) if offset >= at => stop.wait_for(Option::is_none).await.is_ok(),
+            Some(SnapshotFault { at, breaks: false }) if offset >= at => stop.wait_for(Option::is_none).await.is_ok(),
             _ => true,
         }
     }

@@ -22,8 +22,7 @@ pub(crate) mod connections;
 mod contact;
 mod dial;
 pub(crate) mod disks;
-#[cfg(any(test, feature = "testing"))]
-#[cfg_attr(not(test), allow(dead_code, reason = "only the store's own tests cut links"))]
+#[cfg(any(test, debug_assertions))]
 pub(crate) mod faults;
 mod introduction;
 pub(crate) mod known;
@@ -36,7 +35,7 @@ mod serve;
 pub(crate) mod server;
 pub(crate) mod snapshot;
 pub mod tls;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(test, debug_assertions))]
 pub(crate) mod transport;
 pub(crate) mod wire;
 

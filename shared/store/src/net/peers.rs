@@ -104,10 +104,10 @@ pub(crate) struct Shared {
     pub(crate) clock: ScaledClock,
     /// When this leader began to wait for a commit: since this time it has had uncommitted entries, and has committed none of them.
     pub(crate) uncommitted_since: Mutex<Option<Instant>>,
-    #[cfg(any(test, feature = "testing"))]
-    pub(crate) faults: super::faults::Faults,
+    #[cfg(any(test, debug_assertions))]
+    pub(crate) faults: super::faults::LinkFaults,
     /// Replaces the network connections in a simulation.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, debug_assertions))]
     pub(crate) transport: Option<Arc<dyn super::transport::Transport>>,
 }
 
@@ -140,7 +140,7 @@ pub(crate) struct Parts {
     pub(crate) message_limit: usize,
     pub(crate) timings: Timings,
     pub(crate) disks: Disks,
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, debug_assertions))]
     pub(crate) transport: Option<Arc<dyn super::transport::Transport>>,
 }
 
@@ -176,9 +176,9 @@ impl Peers {
                 round_trips: Mutex::default(),
                 clock: ScaledClock::new(&parts.timings),
                 uncommitted_since: Mutex::default(),
-                #[cfg(any(test, feature = "testing"))]
-                faults: super::faults::Faults::default(),
-                #[cfg(any(test, feature = "testing"))]
+                #[cfg(any(test, debug_assertions))]
+                faults: super::faults::LinkFaults::default(),
+                #[cfg(any(test, debug_assertions))]
                 transport: parts.transport,
             }),
         }
@@ -283,7 +283,7 @@ impl Peers {
     ) -> Result<Bytes, CallError> {
         let call = self.shared.head(node, payload);
         let ask = async {
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(any(test, debug_assertions))]
             if let Some(transport) = &self.shared.transport {
                 return super::transport::ask(&**transport, node, method, &call).await;
             }
@@ -321,7 +321,7 @@ impl Peers {
         // Allow time for the transfer. After the last socket write, the message may still be in transit, or fully buffered by a proxy in
         // between.
         let limit = self.shared.lease() + transfer_time(payload.len());
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         if self.shared.transport.is_some() {
             return self.call(node, class, Method::Append, payload, limit).await;
         }
@@ -339,7 +339,7 @@ impl Peers {
         ask: impl Future<Output = Result<Response<peer::Answer>, Status>>,
         limit: Duration,
     ) -> Result<Bytes, CallError> {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         let ask = async {
             self.shared.faults.request(node, method).await;
             let mut answer = ask.await;
@@ -434,7 +434,7 @@ impl Shared {
 
     fn says_levels(&self) -> peer::Levels {
         let Levels { min, max } = self.levels;
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         if let Some(Levels { min, max }) = *self.faults.announces.lock() {
             return peer::Levels { min, max };
         }
@@ -442,7 +442,7 @@ impl Shared {
     }
 
     fn says_log_end(&self) -> Option<peer::LogEnd> {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         if self.faults.hides_log_end.load(Ordering::Acquire) {
             return None;
         }

@@ -165,7 +165,7 @@ impl RaftService for Service {
     }
 
     async fn appends(&self, request: Request<Streaming<Call>>) -> Result<Response<Self::AppendsStream>, Status> {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         if self.peers.shared.faults.knows_no_append_streams.load(Ordering::Acquire) {
             return Err(Status::unimplemented(""));
         }
@@ -222,7 +222,7 @@ impl RaftService for Service {
     }
 
     async fn propose_if_current(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         if self.peers.shared.faults.knows_no_follower_views.load(Ordering::Acquire) {
             return Err(Status::unimplemented(""));
         }

@@ -1,7 +1,7 @@
 //! Sends a snapshot file in chunks to a follower that is too far behind to catch up from the log. [`super::receiving`] is the receiving
 //! side.
 //!
-//! - An interrupted transfer resumes where it stopped, if the file is the same (`tests/group/transfer.rs`).
+//! - An interrupted transfer resumes where it stopped, if the file is the same (`tests/it/group/transfer.rs`).
 //! - The rate is limited, so that most of the disk and network bandwidth is left to the log.
 //! - Neither side holds more than a few chunks in memory, and only a complete file with a correct checksum is installed.
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl Reader {
         if self.offset >= self.size && self.head.is_none() {
             return None;
         }
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         if !self.peers.shared.faults.snapshot_goes_on(self.offset).await {
             return None;
         }
@@ -153,16 +153,16 @@ pub(crate) async fn send(
         allowed: BURST,
     };
     let ask = async {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         peers.shared.faults.request(node, Method::Append).await;
         let chunks = futures::stream::unfold(reader, Reader::next);
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         if let Some(transport) = &peers.shared.transport {
             return super::transport::stream(&**transport, node, chunks).await;
         }
-        #[cfg_attr(not(any(test, feature = "testing")), expect(unused_mut, reason = "for faults"))]
+        #[cfg_attr(not(any(test, debug_assertions)), expect(unused_mut, reason = "for faults"))]
         let mut answer = peers.client(node, ConnectionClass::Snapshots).snapshot(Request::new(chunks)).await;
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         peers.shared.faults.answer(node, Method::Append, &mut answer).await;
         answer
     };

@@ -2,7 +2,7 @@
 //! layer, so Raft sees only plaintext.
 //!
 //! - **No part of a resource is readable on the disk.** Every log entry, snapshot block and value of the local database is encrypted,
-//!   regardless of the resource kind. `tests/encryption.rs` of the store searches all files for plaintext, and cuts the power at every call
+//!   regardless of the resource kind. `tests/it/encryption.rs` of the store searches all files for plaintext, and cuts the power at every call
 //!   during a key rotation. `tests/it/encryption.rs` of `global-cp` and `zone-cp` search every byte of real data folders for their Secrets.
 //! - **An incomplete last write, damage and a wrong key are distinguished**, because the checksums cover the encrypted bytes. A wrong key
 //!   never leads to a truncation.

@@ -93,7 +93,7 @@ pub(super) fn peers(
         timings: config.timings,
         message_limit: config.max_changeset_bytes + MESSAGE_OVERHEAD,
         disks: Disks::new(config.data_dir.display().to_string(), refused),
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, debug_assertions))]
         transport: config.transport.clone(),
     };
     Peers::new(config.node_id, parts)

@@ -14,7 +14,7 @@
 //!   its own log. The recorded one can lag, because the log's queue may be full while a disk stalls.
 //!
 //! A changeset that was validated this way is committed in the same term or not at all. A result that commits nothing, such as a refusal or
-//! "not found", proves nothing. The caller must compute such a result again after a read barrier. `tests/group/early.rs` tests a leader
+//! "not found", proves nothing. The caller must compute such a result again after a read barrier. `src/tests/early.rs` tests a leader
 //! that does not know that it was deposed, and `src/tests/early.rs` of `ursa-rest` tests such a node behind the REST API.
 use futures::future::BoxFuture;
 use ursa_runtime::lease::Deadline;

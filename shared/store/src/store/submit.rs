@@ -6,7 +6,7 @@
 //! - Nothing is written before the store's revision history has an id, because a revision number is meaningful only together with that id.
 //!   The command that sets the id is the first command in every log.
 //!
-//! `tests/group/usual.rs` and `tests/group/faults.rs` test this over real TLS, with nodes that crash, are partitioned, or get no responses.
+//! `tests/it/group/usual.rs` and `tests/it/group/faults.rs` test this over real TLS, with nodes that crash, are partitioned, or get no responses.
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Ready-made stores for tests of this and other crates. Each store is the leader of a single-node group, in memory or on a simulated disk.
 //! The simulated disk never waits for a device or a thread, so tokio's paused clock does not advance while the store works.
+mod probe;
 pub mod scanner;
 
 use std::sync::Arc;
@@ -9,8 +10,13 @@ use ursa_runtime::tasks::Tasks;
 use ursa_state::{Changeset, Op, RequestId, SnapshotError, State};
 
 pub use crate::disk::SimDisk;
+pub use crate::net::faults::{Cut, LinkFaults, SnapshotFault};
 pub use crate::net::transport::{Listener, Transport, TransportError};
 use crate::{OpenError, Store, StoreConfig};
+pub use probe::StoreProbe;
+
+/// A feature level that no release has. Its commands have an encoding of their own.
+pub const EXAMPLE_LEVEL: u32 = crate::codec::EXAMPLE;
 
 /// Opens an in-memory store that is the leader of a single-node group.
 ///

@@ -116,7 +116,7 @@ async fn writes_beside_a_raw_probe() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn a_group_of_three() {
-    let mut group = super::group::Group::of_three_with(super::group::timings()).await;
+    let mut group = super::nodes::Group::of_three_with(super::nodes::timings()).await;
     let leader = group.leader().await;
     for (what, id) in [("write at the leader", leader), ("write at a follower", leader % 3 + 1)] {
         let (store, begin, mut times) = (group.store(id).clone(), Instant::now(), Vec::new());

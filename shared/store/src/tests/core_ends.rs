@@ -6,8 +6,8 @@ use std::time::Duration;
 use ursa_runtime::tasks::{OnExit, StopReason, Tasks};
 use ursa_test_kit::wait;
 
-use super::group::Group;
 use super::hooked::{Doing, Hooked};
+use super::nodes::Group;
 use super::{value, write};
 use crate::disk::{RealDisk, SimDisk};
 use crate::log::Vote;

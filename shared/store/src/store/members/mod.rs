@@ -7,7 +7,7 @@
 //! - Every request can be repeated. A change that is already made is reported as done.
 //!
 //! [`ledger`] stores the tokens and the removed nodes, and [`rules`] checks whether a change is allowed. [`leader`] runs on the leader,
-//! [`follow`] on every node, and [`join`] on a joining node. `tests/group/membership.rs` covers the whole life of a group.
+//! [`follow`] on every node, and [`join`] on a joining node. `tests/it/group/membership.rs` covers the whole life of a group.
 mod follow;
 mod join;
 mod leader;

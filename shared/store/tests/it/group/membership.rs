@@ -3,13 +3,13 @@ use std::time::Duration;
 
 use ursa_runtime::config::Secret;
 use ursa_runtime::lease::Deadline;
+use ursa_store::testing::StoreProbe;
+use ursa_store::{FirstStart, MemberChange, MemberDone, MemberError, Objection, Refusal, Role};
 use ursa_test_kit::{network, patience, wait};
 
 use super::misuse::{problem, stopped};
-use super::{Group, lose, patient, write};
-use crate::store::members::Newcomer;
-use crate::tests::value;
-use crate::{FirstStart, MemberChange, MemberDone, MemberError, Objection, Refusal, Role};
+use crate::support::nodes::{Group, lose, patient};
+use crate::support::{value, write};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -78,7 +78,7 @@ impl Group {
     }
 
     fn voters(&self, at: u64) -> Vec<u64> {
-        self.store(at).inner().raft.voter_ids().collect()
+        StoreProbe(self.store(at)).voters()
     }
 
     /// Waits until the node has stopped because it was removed.
@@ -180,16 +180,9 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
     group.level().await;
     let leader = group.leader().await;
     let token = group.nodes[&new].config.cluster.as_ref().unwrap().join.clone().unwrap();
-    let other_folder = Newcomer {
-        node: new,
-        folder: uuid::Uuid::new_v4(),
-        levels: crate::Levels::BUILT,
-    };
-    let answer = group
-        .store(leader)
-        .let_in(other_folder, token.expose(), Deadline::after(patience::deadline()))
+    let text = StoreProbe(group.store(leader))
+        .join_with_new_folder(new, token.expose(), Deadline::after(patience::deadline()))
         .await;
-    let text = format!("{answer:?}");
     assert!(text.contains("TokenUsed"), "{text}");
     group.node(new).kill().await;
     lose(&group.folder(new));
@@ -390,7 +383,7 @@ async fn one_that_was_away_while_the_others_changed_finds_them_again() {
     cluster.members.insert(9, address.to_string());
     cluster.join = None;
     cluster.tls = tokio::sync::watch::channel(std::sync::Arc::new(group.ca.tls(9))).1;
-    let mut stranger = super::Node {
+    let mut stranger = crate::support::nodes::Node {
         config,
         disk: group.nodes[&1].disk.clone(),
         address,

@@ -3,11 +3,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{Disk, DiskFile, RealDisk};
+use ursa_store::disk::{Disk, DiskFile, RealDisk};
 
 /// The operation that is about to happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Doing {
+pub enum Doing {
     Create,
     Open,
     Write,
@@ -19,10 +19,10 @@ pub(super) enum Doing {
 type Hook = Arc<dyn Fn(Doing, &Path) -> io::Result<()> + Send + Sync>;
 
 #[derive(Clone)]
-pub(super) struct Hooked(Hook);
+pub struct Hooked(Hook);
 
 impl Hooked {
-    pub(super) fn new(hook: impl Fn(Doing, &Path) -> io::Result<()> + Send + Sync + 'static) -> Self {
+    pub fn new(hook: impl Fn(Doing, &Path) -> io::Result<()> + Send + Sync + 'static) -> Self {
         Self(Arc::new(hook))
     }
 

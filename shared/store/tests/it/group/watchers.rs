@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use ursa_model::Kind;
 
-use super::{Group, write};
-use crate::tests::value;
+use crate::support::nodes::Group;
+use crate::support::{value, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_wakes_only_for_its_kinds_and_always_has_the_newest_view() {

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
+use ursa_store::testing::{EXAMPLE_LEVEL as EXAMPLE, StoreProbe};
+use ursa_store::{Levels, MemberChange, MemberDone, OpenError, Refusal, Store, level};
 use ursa_test_kit::{patience, wait};
 
 use super::misuse::{problem, stopped};
-use super::{Group, patient, write};
-use crate::codec::EXAMPLE;
-use crate::{Levels, MemberChange, MemberDone, OpenError, Refusal, Store, level};
+use crate::support::nodes::{Group, patient};
+use crate::support::write;
 
 const OLD: Levels = Levels { min: 1, max: 1 };
 const NEW: Levels = Levels { min: 1, max: EXAMPLE };
@@ -46,11 +47,7 @@ fn writer(store: Store, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) -> tokio
 /// Returns the encoding versions of the commands in a node's log. The first list ends with the command that raises the feature level, and
 /// the second list has the later commands.
 async fn versions(store: &Store) -> (Vec<u8>, Vec<u8>) {
-    let entries = store.inner().log.read(0..u64::MAX, usize::MAX).await.unwrap();
-    let commands = entries.iter().filter_map(|entry| match &entry.payload {
-        openraft::EntryPayload::Normal(proposal) => Some(proposal.clone()),
-        _ => None,
-    });
+    let commands = StoreProbe(store).logged_commands().await;
     let (mut before, mut after, mut raised) = (Vec::new(), Vec::new(), false);
     for proposal in commands {
         let part = if raised { &mut after } else { &mut before };
@@ -123,7 +120,7 @@ async fn the_level_waits_for_the_last_node_and_no_write_for_the_level() {
     for id in 1..=3 {
         let (before, after) = versions(group.store(id)).await;
         assert!(before.iter().all(|version| *version == 1), "node {id}: {before:?}");
-        assert!(after.last() == Some(&2), "node {id}: {after:?}");
+        assert!(after.last() == Some(&u8::MAX), "node {id}: {after:?}");
     }
 }
 
@@ -197,7 +194,7 @@ async fn the_others_do_not_listen_to_a_version_that_does_not_know_the_level() {
         other => panic!("{other:?}"),
     };
     group.node(4).config.cluster.as_mut().unwrap().join = Some(ursa_runtime::config::Secret::new(token));
-    group.node(4).config.first_start = crate::FirstStart::WaitToBeAdded;
+    group.node(4).config.first_start = ursa_store::FirstStart::WaitToBeAdded;
     group.node(4).config.levels = OLD;
     group.node(4).start().await.unwrap();
     let text = stopped(&group.nodes[&4]).await;
@@ -215,7 +212,7 @@ async fn the_others_do_not_listen_to_a_version_that_does_not_know_the_level() {
         .await;
     // Make node 3 report old feature levels to its peers, although it supports the new ones. Node 3 then passes its own level check, so
     // only the other members can reject it.
-    *group.store(3).peers().unwrap().shared.faults.announces.lock() = Some(OLD);
+    *StoreProbe(group.store(3)).faults().announces.lock() = Some(OLD);
     let text = stopped(&group.nodes[&3]).await;
     assert!(text.contains("node 3 runs a version"), "{text}");
     let level = |refusal: &Refusal| {
@@ -287,15 +284,7 @@ async fn a_rolling_restart_refuses_no_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_asks_older_programs_call_by_call() {
     let mut group = Group::new(3, patient());
-    let older = |store: &Store| {
-        store
-            .peers()
-            .unwrap()
-            .shared
-            .faults
-            .knows_no_append_streams
-            .store(true, Ordering::Release)
-    };
+    let older = |store: &Store| StoreProbe(store).faults().knows_no_append_streams.store(true, Ordering::Release);
     for id in [1, 2] {
         group.node(id).start_after(older).await.unwrap();
     }

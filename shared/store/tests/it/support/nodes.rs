@@ -1,18 +1,4 @@
 //! A group of several stores for tests: real files, real TLS over loopback, and links that can be cut.
-mod early;
-mod faults;
-mod full;
-mod key_exchange;
-mod levels;
-mod membership;
-pub(super) mod misuse;
-mod process_disk;
-mod rounds;
-mod shortened;
-mod transfer;
-mod usual;
-mod watchers;
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -27,34 +13,34 @@ use ursa_pki::CaMaterial;
 use ursa_pki::node::{ClusterCa, ClusterName, NODE_LIFE};
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::tasks::Tasks;
+use ursa_store::disk::{Disk, RealDisk};
+use ursa_store::testing::{Cut, StoreProbe};
+use ursa_store::{ClusterConfig, NodeTls, OpenError, Store, StoreConfig, Timings, folder};
 use ursa_test_kit::{network, patience, wait};
 
-use self::process_disk::ProcessDisk;
-use super::{picture, write};
-use crate::disk::{Disk, RealDisk};
-use crate::net::faults::Cut;
-use crate::{ClusterConfig, NodeTls, OpenError, Store, StoreConfig, Timings, folder};
+use super::picture;
+use super::process_disk::ProcessDisk;
 
 /// A CA that issues node certificates.
-struct Ca(CaMaterial);
+pub struct Ca(pub CaMaterial);
 
 impl Ca {
-    fn new(cluster: &str) -> Self {
+    pub fn new(cluster: &str) -> Self {
         let name: ClusterName = cluster.parse().unwrap();
         Self(ClusterCa::generate(&name, OffsetDateTime::now_utc() - NODE_LIFE).unwrap())
     }
 
-    fn tls(&self, node: u64) -> NodeTls {
+    pub fn tls(&self, node: u64) -> NodeTls {
         self.tls_from(node, OffsetDateTime::now_utc(), NODE_LIFE)
     }
 
     /// A certificate that expired yesterday.
-    fn expired(&self, node: u64) -> NodeTls {
+    pub fn expired(&self, node: u64) -> NodeTls {
         let day = time::Duration::days(1);
         self.tls_from(node, OffsetDateTime::now_utc() - day * 2, day)
     }
 
-    fn tls_from(&self, node: u64, begin: OffsetDateTime, life: time::Duration) -> NodeTls {
+    pub fn tls_from(&self, node: u64, begin: OffsetDateTime, life: time::Duration) -> NodeTls {
         let ca = ClusterCa::load(&self.0).unwrap();
         let made = ca.issue(node, &["127.0.0.1".to_owned()], life, begin).unwrap();
         NodeTls {
@@ -66,23 +52,23 @@ impl Ca {
 }
 
 /// A node, running or not.
-pub(super) struct Node {
-    config: StoreConfig,
-    disk: Arc<dyn Disk>,
-    address: SocketAddr,
+pub struct Node {
+    pub config: StoreConfig,
+    pub disk: Arc<dyn Disk>,
+    pub address: SocketAddr,
     /// Other services on the node's cluster listener.
-    others: Router,
-    running: Option<(Store, Tasks, Arc<ProcessDisk>)>,
+    pub others: Router,
+    pub running: Option<(Store, Tasks, Arc<ProcessDisk>)>,
 }
 
 impl Node {
     /// Opens the store and serves the other nodes. Waits if the folder is still being released.
-    async fn start(&mut self) -> Result<(), OpenError> {
+    pub async fn start(&mut self) -> Result<(), OpenError> {
         self.start_after(|_| ()).await
     }
 
     /// Like [`Node::start`], but calls `first` before the node begins to serve its peers.
-    async fn start_after(&mut self, first: impl FnOnce(&Store)) -> Result<(), OpenError> {
+    pub async fn start_after(&mut self, first: impl FnOnce(&Store)) -> Result<(), OpenError> {
         let (tasks, disk) = (Tasks::new(), Arc::new(ProcessDisk::new(self.disk.clone())));
         let deadline = Deadline::after(patience::deadline());
         let store = loop {
@@ -99,16 +85,16 @@ impl Node {
         Ok(())
     }
 
-    pub(super) fn store(&self) -> &Store {
+    pub fn store(&self) -> &Store {
         &self.running.as_ref().unwrap().0
     }
 
-    pub(super) fn tasks(&self) -> &Tasks {
+    pub fn tasks(&self) -> &Tasks {
         &self.running.as_ref().unwrap().1
     }
 
     /// Stops the store as if its process was killed: it does not transfer leadership, flush data or close the log.
-    pub(super) async fn kill(&mut self) {
+    pub async fn kill(&mut self) {
         if let Some((store, tasks, disk)) = self.running.take() {
             drop(store);
             tasks.shutdown(patience::deadline()).await;
@@ -118,15 +104,15 @@ impl Node {
 }
 
 /// A Raft group for tests, with the node ids 1 to n.
-pub(super) struct Group {
-    pub(super) nodes: BTreeMap<u64, Node>,
-    ca: Ca,
-    _dir: TempDir,
+pub struct Group {
+    pub nodes: BTreeMap<u64, Node>,
+    pub ca: Ca,
+    pub _dir: TempDir,
 }
 
 /// Returns the default Raft timings, for tests of fail-over. With these timings, a busy machine can cause an election at any time, and the
 /// test must tolerate that.
-pub(super) fn timings() -> Timings {
+pub fn timings() -> Timings {
     Timings {
         snapshot_every: 1_000_000,
         ..Timings::default()
@@ -134,7 +120,7 @@ pub(super) fn timings() -> Timings {
 }
 
 /// Slow election timers, so that a busy machine causes no election. Use them unless the test is about the timers.
-fn patient() -> Timings {
+pub fn patient() -> Timings {
     Timings {
         election_min: Duration::from_millis(900),
         election_max: Duration::from_millis(1400),
@@ -144,7 +130,7 @@ fn patient() -> Timings {
 
 impl Group {
     /// Creates the data folders and certificates for `size` nodes. No node runs yet.
-    fn new(size: u64, timings: Timings) -> Self {
+    pub fn new(size: u64, timings: Timings) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::new("test");
         let addresses: BTreeMap<u64, SocketAddr> = (1..=size).map(|id| (id, network::next_address())).collect();
@@ -173,36 +159,36 @@ impl Group {
     }
 
     /// Three running nodes with a leader, and [`patient`] timers.
-    pub(super) async fn of_three() -> Self {
+    pub async fn of_three() -> Self {
         Self::of_three_with(patient()).await
     }
 
-    pub(super) async fn of_three_with(timings: Timings) -> Self {
+    pub async fn of_three_with(timings: Timings) -> Self {
         let mut group = Self::new(3, timings);
         group.start_all().await;
         group.leader().await;
         group
     }
 
-    async fn start_all(&mut self) {
+    pub async fn start_all(&mut self) {
         for node in self.nodes.values_mut() {
             node.start().await.unwrap();
         }
     }
 
-    pub(super) fn node(&mut self, id: u64) -> &mut Node {
+    pub fn node(&mut self, id: u64) -> &mut Node {
         self.nodes.get_mut(&id).unwrap()
     }
 
-    pub(super) fn store(&self, id: u64) -> &Store {
+    pub fn store(&self, id: u64) -> &Store {
         self.nodes[&id].store()
     }
 
-    fn folder(&self, id: u64) -> PathBuf {
+    pub fn folder(&self, id: u64) -> PathBuf {
         self.nodes[&id].config.data_dir.clone()
     }
 
-    fn running(&self) -> Vec<u64> {
+    pub fn running(&self) -> Vec<u64> {
         self.nodes
             .iter()
             .filter(|(_, node)| node.running.is_some())
@@ -211,12 +197,12 @@ impl Group {
     }
 
     /// Injects the fault `cut` into the link from node `from` to node `to`, in that direction only. `None` restores the link.
-    fn cut(&self, from: u64, to: u64, cut: Option<Cut>) {
-        self.store(from).peers().unwrap().shared.faults.set(to, cut);
+    pub fn cut(&self, from: u64, to: u64, cut: Option<Cut>) {
+        StoreProbe(self.store(from)).faults().set(to, cut);
     }
 
     /// Cuts or restores all links of a node.
-    pub(super) fn isolate(&self, id: u64, cut: Option<Cut>) {
+    pub fn isolate(&self, id: u64, cut: Option<Cut>) {
         for other in self.running().into_iter().filter(|other| *other != id) {
             self.cut(id, other, cut);
             self.cut(other, id, cut);
@@ -224,11 +210,11 @@ impl Group {
     }
 
     /// Waits for a leader that most running nodes accept and that can write, and returns its id.
-    pub(super) async fn leader(&self) -> u64 {
+    pub async fn leader(&self) -> u64 {
         self.leader_other_than(0).await
     }
 
-    pub(super) async fn leader_other_than(&self, not: u64) -> u64 {
+    pub async fn leader_other_than(&self, not: u64) -> u64 {
         self.wait("there is a leader", || {
             let running = self.running();
             running.iter().copied().find(|id| {
@@ -243,12 +229,12 @@ impl Group {
     }
 
     /// Waits until all running nodes have the same state.
-    async fn level(&self) {
+    pub async fn level(&self) {
         self.level_of(&self.running()).await;
     }
 
     /// Waits until these nodes have the same state.
-    async fn level_of(&self, running: &[u64]) {
+    pub async fn level_of(&self, running: &[u64]) {
         self.wait("all nodes show the same", || {
             let newest = running.iter().map(|id| self.store(*id).status().applied).max().unwrap();
             let level = running.iter().all(|id| self.store(*id).status().applied == newest);
@@ -262,21 +248,20 @@ impl Group {
         .await;
     }
 
-    fn term(&self) -> u64 {
+    pub fn term(&self) -> u64 {
         self.running().iter().map(|id| self.store(*id).status().term).max().unwrap()
     }
 
     /// Waits until `ask` returns a value. A timeout reports the state of every node.
-    async fn wait<T>(&self, what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+    pub async fn wait<T>(&self, what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         wait::Wait::new(what).context(|| self.report()).until(async || ask()).await
     }
 
     /// The state of every running node, one per line.
-    fn report(&self) -> String {
-        use std::sync::atomic::Ordering::Acquire;
+    pub fn report(&self) -> String {
         let mut report = String::new();
         for id in self.running() {
-            let (status, shared) = (self.store(id).status(), &self.store(id).peers().unwrap().shared);
+            let (status, probe) = (self.store(id).status(), StoreProbe(self.store(id)));
             let peers: Vec<String> = status
                 .peers
                 .iter()
@@ -291,9 +276,9 @@ impl Group {
                 status.applied,
                 status.quorum_age,
                 status.admitted,
-                shared.muted.load(Acquire),
-                shared.replaced.load(Acquire),
-                shared.faults,
+                probe.is_muted(),
+                probe.is_replaced(),
+                probe.faults(),
             );
         }
         report
@@ -302,6 +287,6 @@ impl Group {
 
 /// Simulates the loss of a data folder by renaming it. It is not deleted, because threads of a killed node may still be writing files in
 /// it.
-fn lose(folder: &Path) {
+pub fn lose(folder: &Path) {
     std::fs::rename(folder, folder.with_extension("lost")).unwrap();
 }

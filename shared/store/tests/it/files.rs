@@ -5,11 +5,11 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use ursa_runtime::tasks::Tasks;
+use ursa_store::disk::RealDisk;
+use ursa_store::{OpenError, Store, StoreConfig, folder};
 use ursa_test_kit::patience;
 
-use super::{picture, value, write};
-use crate::disk::RealDisk;
-use crate::{OpenError, Store, StoreConfig, folder};
+use crate::support::{picture, value, write};
 
 /// Environment variable with the data folder of the child process that a test starts and then kills.
 const CHILD: &str = "URSA_STORE_TEST_DIR";
@@ -87,7 +87,7 @@ async fn what_was_acknowledged_survives_kill_minus_9() {
     let mut acknowledged = [0_u64; 8];
     for round in 0..3 {
         let program = std::env::current_exe().unwrap();
-        let args = ["--exact", "tests::files::child", "--ignored", "--nocapture", "--test-threads=1"];
+        let args = ["--exact", "files::child", "--ignored", "--nocapture", "--test-threads=1"];
         let mut child = Command::new(program)
             .args(args)
             .env(CHILD, dir.path())

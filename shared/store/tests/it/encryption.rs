@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::tasks::Tasks;
+use ursa_store::disk::{Disk, RealDisk};
+use ursa_store::local::{Batch, Table};
+use ursa_store::testing::{SimDisk, on_disk};
+use ursa_store::{EncryptionStatus, KeyId, OpenError, Store, StoreConfig, seal};
 use ursa_test_kit::patience;
 
-use super::{value, write};
-use crate::disk::{Disk, RealDisk};
-use crate::local::{Batch, Table};
-use crate::testing::{SimDisk, on_disk};
-use crate::{EncryptionStatus, KeyId, OpenError, Store, StoreConfig, seal};
+use crate::support::{value, write};
 
 /// All files of the node, by path.
 fn files(disk: &SimDisk) -> BTreeMap<String, Vec<u8>> {
@@ -104,7 +104,10 @@ async fn nothing_readable_is_on_the_disk_and_a_rotation_leaves_nothing_of_the_ol
     }
     let before = files(&disk);
     let error = on_disk(&disk, &Tasks::new()).await.unwrap_err();
-    assert!(matches!(&error, OpenError::Snapshot(crate::snapshot::Error::Key { .. })), "{error}");
+    assert!(
+        matches!(&error, OpenError::Snapshot(ursa_store::snapshot::Error::Key { .. })),
+        "{error}"
+    );
     let after = files(&disk);
     assert!(
         copy.keys()

@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ursa_store::testing::StoreProbe;
+use ursa_store::{OpenError, Refusal};
 use ursa_test_kit::{patience, wait};
 
 use super::misuse::{problem, stopped};
-use super::{Group, patient, write};
-use crate::tests::value;
-use crate::{OpenError, Refusal};
+use crate::support::nodes::{Group, patient};
+use crate::support::{value, write};
 
 const CUT: fn(&Refusal) -> bool = |refusal| matches!(refusal, Refusal::Shortened { .. });
 
@@ -149,8 +150,7 @@ async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     assert_eq!(members.len(), 3);
     group.node(other).start().await.unwrap();
     wait::until("it is told what the third one had", async || {
-        let known = group.store(other).peers().unwrap().shared.acked.all();
-        known.contains_key(&cut_one).then_some(())
+        StoreProbe(group.store(other)).knows_acked_index(cut_one).then_some(())
     })
     .await;
     group.node(leader).kill().await;
@@ -176,9 +176,11 @@ async fn a_leader_does_not_stop_over_a_follower_that_was_cut() {
     cut_tail(&folder);
     std::fs::remove_file(folder.join("confirmed")).unwrap();
     // Simulate an older version that does not report the end of its log.
-    let silent = |store: &crate::Store| {
-        let shared = &store.peers().unwrap().shared;
-        shared.faults.hides_log_end.store(true, std::sync::atomic::Ordering::Release);
+    let silent = |store: &ursa_store::Store| {
+        StoreProbe(store)
+            .faults()
+            .hides_log_end
+            .store(true, std::sync::atomic::Ordering::Release);
     };
     group.node(cut_one).start_after(silent).await.unwrap();
     let text = stopped(&group.nodes[&cut_one]).await;
@@ -194,9 +196,9 @@ async fn a_node_without_others_does_not_forget_silently_either() {
     let dir = tempfile::tempdir().unwrap();
     let open = || async {
         let tasks = ursa_runtime::Tasks::new();
-        let opened = crate::Store::open(
-            crate::StoreConfig::new(dir.path(), 1),
-            std::sync::Arc::new(crate::disk::RealDisk),
+        let opened = ursa_store::Store::open(
+            ursa_store::StoreConfig::new(dir.path(), 1),
+            std::sync::Arc::new(ursa_store::disk::RealDisk),
             &tasks,
         );
         opened.await.map(|store| (store, tasks))

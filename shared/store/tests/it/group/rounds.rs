@@ -7,10 +7,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use ursa_store::testing::Cut;
+use ursa_store::{Store, Timings};
 
-use super::{Cut, Group};
-use crate::tests::{set, value};
-use crate::{Store, Timings};
+use crate::support::nodes::Group;
+use crate::support::{set, value};
 
 const ROUNDS: u64 = 12;
 

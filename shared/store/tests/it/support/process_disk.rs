@@ -7,24 +7,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-
-use crate::disk::{Disk, DiskFile};
+use ursa_store::disk::{Disk, DiskFile};
 
 #[derive(Debug)]
-pub(super) struct ProcessDisk {
+pub struct ProcessDisk {
     disk: Arc<dyn Disk>,
     killed: RwLock<bool>,
 }
 
 impl ProcessDisk {
-    pub(super) fn new(disk: Arc<dyn Disk>) -> Self {
+    pub fn new(disk: Arc<dyn Disk>) -> Self {
         let killed = RwLock::new(false);
         Self { disk, killed }
     }
 
     /// Marks the process as killed. Waits for the file operations in progress, and refuses all later attempts to create, rename or remove a
     /// file.
-    pub(super) fn kill(&self) {
+    pub fn kill(&self) {
         *self.killed.write() = true;
     }
 

@@ -4,14 +4,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
 use ursa_state::{Expect, HistoryId, OpError};
+use ursa_store::testing::{StoreProbe, changeset};
+use ursa_store::{Error, FirstStart, Refusal, Role};
 use ursa_test_kit::{patience, wait};
 
-use super::{Group, patient, timings, write};
-use crate::net::append_stream::AppendStream;
-use crate::net::{ConnectionClass, wire};
-use crate::testing::changeset;
-use crate::tests::{key, put_expecting, set, value};
-use crate::{Error, FirstStart, Refusal, Role};
+use crate::support::nodes::{Group, patient, timings};
+use crate::support::{key, put_expecting, set, value, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_writes_and_reads() {
@@ -68,11 +66,11 @@ async fn answers_keep_their_types_on_the_way_through_the_leader() {
         matches!(&error, Error::Rejected { op: 0, reason: OpError::Exists(at), .. } if *at == key("a")),
         "{error}"
     );
-    let large = changeset(1, (0..40_000).map(|n| crate::tests::put(&format!("m{n}"), n)).collect());
+    let large = changeset(1, (0..40_000).map(|n| crate::support::put(&format!("m{n}"), n)).collect());
     let error = store.propose(large).await.unwrap_err();
     assert!(matches!(error, Error::TooLarge { .. }), "{error}");
     // A changeset that is close to the size limit is accepted, and reaches all nodes through the leader.
-    let close = changeset(1, (0..10_000).map(|n| crate::tests::put(&format!("m{n}"), n)).collect());
+    let close = changeset(1, (0..10_000).map(|n| crate::support::put(&format!("m{n}"), n)).collect());
     store.propose(close).await.unwrap();
     group.level().await;
     let mut unnamed = set("b", 1);
@@ -109,7 +107,7 @@ async fn a_group_of_one_grows_into_three_and_keeps_what_it_has() {
         group.node(id).start().await.unwrap();
     }
     wait::until("the two have met", async || group.store(2).status().peers[&3].answered_ago).await;
-    assert!([2, 3].iter().all(|id| !group.store(*id).is_founded()));
+    assert!([2, 3].iter().all(|id| !StoreProbe(group.store(*id)).is_founded()));
     group.node(1).start().await.unwrap();
     // Wait until the joint consensus has ended, because the group needs node 1 until then.
     wait::until("the three alone decide", async || {
@@ -230,44 +228,6 @@ async fn a_node_that_was_away_until_its_certificate_ended_is_let_in_with_a_new_o
     assert!(ends(&group) > before + 86_400);
 }
 
-/// A caller may cancel a call on an append stream. The next call must not mistake the late response for its own.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_answer_on_an_append_stream_belongs_to_its_call() {
-    let group = Group::of_three().await;
-    let peers = group.store(1).peers().unwrap();
-    let (mut stream, mut given_up) = (AppendStream::default(), 0);
-    // Address each request to a different node id that does not exist. The rejection contains that id, so the test can tell which request a
-    // response belongs to.
-    let call = |to| ursa_proto::peer::Call {
-        to,
-        ..peers.shared.head(2, bytes::Bytes::new())
-    };
-    for n in 0..400 {
-        let mut asking = Box::pin(stream.ask(peers.client(2, ConnectionClass::Append), call(1_000 + n)));
-        let mut answered = false;
-        for _ in 0..n % 40 {
-            answered = answered || futures::poll!(&mut asking).is_ready();
-            if answered {
-                break;
-            }
-            tokio::task::yield_now().await;
-        }
-        drop(asking);
-        given_up += u32::from(!answered);
-        let answer = stream
-            .ask(peers.client(2, ConnectionClass::Append), call(5_000 + n))
-            .await
-            .unwrap()
-            .into_inner();
-        let Some(ursa_proto::peer::answer::Result::Refusal(refusal)) = answer.result else {
-            panic!("{answer:?}")
-        };
-        let refusal: Refusal = wire::decode(&refusal).unwrap();
-        assert_eq!(refusal, Refusal::OtherNode { asked: 5_000 + n, is: 2 });
-    }
-    assert!(given_up > 20, "{given_up}");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_written_before_the_history_has_its_name() {
     for _ in 0..3 {
@@ -282,12 +242,8 @@ async fn nothing_is_written_before_the_history_has_its_name() {
             written.await.unwrap().unwrap();
         }
         for id in 1..=3 {
-            let entries = group.store(id).inner().log.read(0..u64::MAX, usize::MAX).await.unwrap();
-            let commands = entries.iter().filter_map(|entry| match &entry.payload {
-                openraft::EntryPayload::Normal(proposal) => Some(proposal.command().unwrap().as_ref().clone()),
-                _ => None,
-            });
-            let first = commands.into_iter().next();
+            let commands = StoreProbe(group.store(id)).logged_commands().await;
+            let first = commands.first().map(|proposal| proposal.command().unwrap().as_ref().clone());
             assert!(
                 matches!(first, None | Some(ursa_state::Command::Init { .. })),
                 "node {id}: {first:?}"

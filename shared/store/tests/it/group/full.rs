@@ -1,15 +1,19 @@
 //! Tests of a group in which disks refuse writes for a while.
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
 
+use ursa_runtime::lease::Deadline;
+use ursa_store::Error;
+use ursa_store::testing::{Cut, changeset};
 use ursa_test_kit::{patience, wait};
 
-use super::super::hooked::{Doing, Hooked};
-use super::super::{put, set, value};
-use super::*;
-use crate::Error;
-use crate::testing::changeset;
+use crate::support::hooked::{Doing, Hooked};
+use crate::support::nodes::{Group, patient};
+use crate::support::{put, set, value};
 
 /// The simulated disk accepts all writes.
 const WELL: u8 = 0;
@@ -186,7 +190,7 @@ async fn with_all_disks_full_writes_are_refused_at_once_and_reads_go_on() {
     }
     // Submit writes until all three disks refuse them. The refused writes stay pending.
     let mut unsure = Vec::new();
-    let mut refused = std::collections::BTreeSet::new();
+    let mut refused = BTreeSet::new();
     let mut last = 0;
     let deadline = Deadline::after(patience::deadline());
     while refused.len() < 3 {

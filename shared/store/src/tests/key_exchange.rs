@@ -5,7 +5,7 @@ use rustls::NamedGroup;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::Ca;
+use super::nodes::Ca;
 use crate::net::tls::Identity;
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Measures memory and start time of a node with a long history. Not run by default: `cargo test -p ursa-store --lib -- --ignored
+//! Measures memory and start time of a node with a long history. Not run by default: `cargo test -p ursa-store --test it -- --ignored
 //! --nocapture restart_with_a_long_history`. RESOURCES and REVISIONS can be set. The data is in TMPDIR.
 use std::io::Write;
 use std::path::Path;
@@ -9,10 +9,9 @@ use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::tasks::Tasks;
 use ursa_state::Changeset;
+use ursa_store::disk::RealDisk;
+use ursa_store::{OpenError, Store, StoreConfig, folder};
 use ursa_test_kit::patience;
-
-use crate::disk::RealDisk;
-use crate::{OpenError, Store, StoreConfig, folder};
 
 /// The maximum memory that the test allows, in MiB. It is twice the measured memory use.
 const MOST_MEMORY: u64 = 3 * 1024;
@@ -57,14 +56,14 @@ fn resource(number: u64, n: u64) -> Changeset {
         })
         .collect();
     let put = ursa_state::Put {
-        key: super::key(&format!("resource-{number}")),
+        key: crate::support::key(&format!("resource-{number}")),
         labels: Default::default(),
         spec: serde_json::json!({ "data": text }),
         status: None,
         owner: None,
         expect: ursa_state::Expect::Any,
     };
-    crate::testing::changeset(1_700_000_000_000 + n, vec![ursa_state::Op::Put(put)])
+    ursa_store::testing::changeset(1_700_000_000_000 + n, vec![ursa_state::Op::Put(put)])
 }
 
 async fn open(dir: &Path) -> (Store, Tasks) {
@@ -118,7 +117,7 @@ async fn restart_with_a_long_history() {
         resident(),
         size(&path)
     ));
-    let before = super::picture(&store.view());
+    let before = crate::support::picture(&store.view());
     store.shutdown().await.unwrap();
     drop(store);
     tasks.shutdown(patience::deadline()).await;
@@ -128,6 +127,6 @@ async fn restart_with_a_long_history() {
     tasks.shutdown(patience::deadline()).await;
     line("after an end without a word");
     let (store, _tasks) = open(&path).await;
-    assert!(super::picture(&store.view()) == before, "another state than was written");
+    assert!(crate::support::picture(&store.view()) == before, "another state than was written");
     store.shutdown().await.unwrap();
 }

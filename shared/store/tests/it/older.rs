@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use ursa_runtime::tasks::Tasks;
 use ursa_state::Op;
+use ursa_store::disk::RealDisk;
+use ursa_store::testing::changeset;
+use ursa_store::{Store, StoreConfig};
 
-use super::group::misuse::copy;
-use super::{key, value, write};
-use crate::disk::RealDisk;
-use crate::testing::changeset;
-use crate::{Store, StoreConfig};
+use crate::group::misuse::copy;
+use crate::support::{key, value, write};
 
 fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/folder-1")
@@ -29,7 +29,7 @@ async fn snapshot(store: &Store) {
     ursa_test_kit::wait::until("there is a snapshot", async || store.status().snapshot >= applied).await;
 }
 
-/// Writes a fixture folder. Run it once for each new format: `cargo test -p ursa-store --lib -- --ignored a_folder_for_later_programs`.
+/// Writes a fixture folder. Run it once for each new format: `cargo test -p ursa-store --test it -- --ignored a_folder_for_later_programs`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "makes the fixture"]
 async fn a_folder_for_later_programs() {

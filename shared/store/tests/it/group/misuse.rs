@@ -3,11 +3,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use ursa_runtime::tasks::StopReason;
+use ursa_store::testing::StoreProbe;
+use ursa_store::{Error, OpenError, Refusal, Store, folder};
 use ursa_test_kit::{network, wait};
 
-use super::{Ca, Group, Node, lose, patient, write};
-use crate::tests::value;
-use crate::{Error, OpenError, Refusal, Store, folder};
+use crate::support::nodes::{Ca, Group, Node, lose, patient};
+use crate::support::{value, write};
 
 /// Waits until `store` reports this kind of problem with `node`.
 pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&Refusal) -> bool) -> String {
@@ -28,7 +29,7 @@ pub(super) async fn stopped(node: &Node) -> String {
     .await
 }
 
-pub(in crate::tests) fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     let mut entries: Vec<_> = std::fs::read_dir(from).unwrap().map(Result::unwrap).collect();
     // Copy files before folders. If the node is running, `confirmed` must not be newer than the log, or the store would refuse the copy.
@@ -68,7 +69,7 @@ async fn a_certificate_of_another_cluster() {
 async fn a_certificate_of_another_node_or_none() {
     let group = Group::new(3, patient());
     let mut config = group.nodes[&3].config.clone();
-    let open = |config| Store::open(config, std::sync::Arc::new(crate::disk::RealDisk), Box::leak(Box::default()));
+    let open = |config| Store::open(config, std::sync::Arc::new(ursa_store::disk::RealDisk), Box::leak(Box::default()));
     config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(group.ca.tls(2))).1;
     let error = open(config.clone()).await.unwrap_err();
     assert!(error.to_string().contains("it is node 2's, this is node 3"), "{error}");
@@ -165,7 +166,7 @@ async fn a_wiped_node_takes_no_part() {
     group.node(wiped).start().await.unwrap();
     stopped(group.nodes.get(&wiped).unwrap()).await;
     write(group.store(other), "a", 3).await.unwrap_err();
-    assert!(!group.store(other).is_leader() && group.store(other).status().role != crate::Role::Leader);
+    assert!(!group.store(other).is_leader() && group.store(other).status().role != ursa_store::Role::Leader);
     // The two nodes that kept their data folders still have all acknowledged writes.
     group.node(leader).start().await.unwrap();
     assert_eq!(value(&group.store(other).read().await.unwrap(), "a"), Some(1));
@@ -334,7 +335,10 @@ async fn founders_that_were_given_different_members() {
         assert!(text.contains("3=127.0.0.1:1") && text.contains("the same list"), "{text}");
     }
     for id in 1..=3 {
-        assert!(!group.store(id).is_founded() && !group.store(id).status().admitted, "node {id}");
+        assert!(
+            !StoreProbe(group.store(id)).is_founded() && !group.store(id).status().admitted,
+            "node {id}"
+        );
     }
     // With a correct list of members, the nodes form the group.
     group.node(2).kill().await;

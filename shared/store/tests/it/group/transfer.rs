@@ -1,12 +1,10 @@
 //! Tests of snapshot transfers to a node that is far behind: interrupted, slow, and replaced by a newer snapshot.
-use std::sync::atomic::Ordering;
 
+use ursa_store::testing::{SnapshotFault, StoreProbe, changeset};
 use ursa_test_kit::wait;
 
-use super::{Group, write};
-use crate::net::faults::Stop;
-use crate::testing::changeset;
-use crate::tests::{key, value};
+use crate::support::nodes::Group;
+use crate::support::{key, value, write};
 
 /// Size in bytes of a large test resource. It spans several chunks of a snapshot transfer.
 const LARGE: usize = 400 << 10;
@@ -73,11 +71,11 @@ async fn with_one_far_behind() -> (Group, u64, u64, u64) {
 }
 
 fn sent(group: &Group, id: u64) -> u64 {
-    group.store(id).peers().unwrap().shared.snapshot_bytes.load(Ordering::Acquire)
+    StoreProbe(group.store(id)).snapshot_bytes()
 }
 
-fn stop(group: &Group, id: u64, stop: Option<Stop>) {
-    group.store(id).peers().unwrap().shared.faults.stop_snapshots(stop);
+fn stop(group: &Group, id: u64, stop: Option<SnapshotFault>) {
+    StoreProbe(group.store(id)).faults().stop_snapshots(stop);
 }
 
 /// Size of a node's newest snapshot. With encryption it is slightly more than what is sent.
@@ -93,7 +91,7 @@ async fn a_transfer_that_is_cut_goes_on_where_it_stopped() {
     let whole = size(&group, leader);
     assert!(whole > 3 << 18, "{whole} bytes");
     let at = whole / 2;
-    stop(&group, leader, Some(Stop { at, breaks: true }));
+    stop(&group, leader, Some(SnapshotFault { at, breaks: true }));
     group.node(away).start().await.unwrap();
     let view = group.store(away).read().await.unwrap();
     assert_eq!((value(&view, "m4"), value(&view, "a")), (Some(4), Some(1)));
@@ -115,7 +113,7 @@ async fn a_transfer_that_is_cut_goes_on_where_it_stopped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receiver_that_does_not_read_on_holds_up_nobody_else() {
     let (mut group, leader, away, other) = with_one_far_behind().await;
-    stop(&group, leader, Some(Stop { at: 1, breaks: false }));
+    stop(&group, leader, Some(SnapshotFault { at: 1, breaks: false }));
     group.node(away).start().await.unwrap();
     wait::until("the transfer has begun", async || (sent(&group, leader) > 0).then_some(())).await;
     let term = group.term();
@@ -145,7 +143,7 @@ async fn another_snapshot_is_sent_from_its_start() {
     stop(
         &group,
         leader,
-        Some(Stop {
+        Some(SnapshotFault {
             at: whole / 2,
             breaks: false,
         }),

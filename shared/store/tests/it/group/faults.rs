@@ -6,14 +6,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
+use ursa_store::testing::{Cut, StoreProbe};
+use ursa_store::{Error, Timings};
 use ursa_test_kit::{patience, wait};
 
-use super::{Cut, Group, lose, patient, timings, write};
-use crate::net::admission;
-use crate::net::call::CallError;
-use crate::tests::hooked::{Doing, Hooked};
-use crate::tests::value;
-use crate::{Error, Timings};
+use crate::support::hooked::{Doing, Hooked};
+use crate::support::nodes::{Group, lose, patient, timings};
+use crate::support::{value, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_write_after_the_leader_died_is_taken() {
@@ -157,15 +156,7 @@ async fn a_muted_leader_with_the_longest_log_leads_again() {
     group.cut(leader, behind, Some(Cut::Requests));
     let store = group.store(leader).clone();
     let load = tokio::spawn(async move { write(&store, "load", 1).await });
-    let muted = || {
-        group
-            .store(leader)
-            .peers()
-            .unwrap()
-            .shared
-            .muted
-            .load(std::sync::atomic::Ordering::Acquire)
-    };
+    let muted = || StoreProbe(group.store(leader)).is_muted();
     group.wait("the leader is muted", || muted().then_some(())).await;
     let last = |id| group.store(id).status().last_log;
     assert!(last(leader) > last(behind), "it alone holds the newest entry");
@@ -176,28 +167,6 @@ async fn a_muted_leader_with_the_longest_log_leads_again() {
     assert_eq!(value(&group.store(behind).read().await.unwrap(), "load"), Some(1));
     group.isolate(away, None);
     group.level().await;
-}
-
-/// The leader applies a forwarded write, but its response is invalid. The caller must be told that the outcome is unknown, and not that
-/// nothing was changed.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_does_not_count_leaves_the_outcome_unknown() {
-    let mut group = Group::new(3, patient());
-    for node in group.nodes.values_mut() {
-        node.config.propose_timeout = Duration::from_secs(1);
-    }
-    group.start_all().await;
-    let leader = group.leader().await;
-    let asking = leader % 3 + 1;
-    for id in (1..=3).filter(|id| *id != asking) {
-        group.cut(asking, id, Some(Cut::Nameless));
-    }
-    let peers = group.store(asking).peers().unwrap().clone();
-    let answered = admission::say_hello(&peers, leader).await;
-    assert!(matches!(answered, Err(CallError::InvalidResponse(_))), "{answered:?}");
-    let error = write(group.store(asking), "a", 1).await.unwrap_err();
-    assert!(matches!(&error, Error::Unknown(_)), "{error}");
-    assert_eq!(value(&group.store(leader).view(), "a"), Some(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]

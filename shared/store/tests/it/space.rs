@@ -4,12 +4,12 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use ursa_runtime::tasks::Tasks;
+use ursa_store::disk::SimDisk;
+use ursa_store::testing::{StoreProbe, changeset};
+use ursa_store::{Error, Store, StoreConfig};
 use ursa_test_kit::wait;
 
-use super::{value, write};
-use crate::disk::SimDisk;
-use crate::testing::changeset;
-use crate::{Error, Store, StoreConfig};
+use crate::support::{value, write};
 
 /// Opens a store with small log files, so that little space is preallocated.
 async fn open(disk: &SimDisk, tasks: &Tasks) -> Store {
@@ -49,7 +49,7 @@ async fn a_full_disk_is_known_before_anything_is_in_doubt() {
     })
     .await;
     write(&store, "a", 1000).await.unwrap();
-    assert_eq!((value(&store.view(), "a"), store.why_stopped()), (Some(1000), None));
+    assert_eq!((value(&store.view(), "a"), StoreProbe(&store).why_stopped()), (Some(1000), None));
     drop(store);
     let store = open(&disk.power_loss(), &tasks).await;
     assert_eq!(value(&store.view(), "a"), Some(1000));
@@ -78,7 +78,7 @@ async fn what_a_read_only_disk_was_given_is_written_once_it_can_be() {
     first.await.unwrap().unwrap();
     write(&store, "a", 4).await.unwrap();
     wait::until("the snapshot is written, too", async || store.status().snapshot).await;
-    assert_eq!((value(&store.view(), "a"), store.why_stopped()), (Some(4), None));
+    assert_eq!((value(&store.view(), "a"), StoreProbe(&store).why_stopped()), (Some(4), None));
     drop(store);
     let store = open(&disk.power_loss(), &tasks).await;
     assert_eq!(value(&store.view(), "a"), Some(4));
@@ -109,7 +109,7 @@ async fn a_store_that_is_as_large_as_it_may_be_takes_deletes_and_nothing_that_ma
     write(&store, "m1", 9).await.expect("what does not grow is taken");
     assert_eq!(value(&store.read().await.unwrap(), "m1"), Some(9));
     store
-        .propose(changeset(1, vec![ursa_state::Op::delete(super::key("m1"))]))
+        .propose(changeset(1, vec![ursa_state::Op::delete(crate::support::key("m1"))]))
         .await
         .expect("and so are deletes");
     wait::until("there is room", async || (store.status().bytes < bytes).then_some(())).await;
@@ -120,8 +120,8 @@ async fn a_store_that_is_as_large_as_it_may_be_takes_deletes_and_nothing_that_ma
 #[tokio::test]
 async fn a_changeset_may_be_as_long_as_its_limit_and_no_longer() {
     let (disk, tasks) = (SimDisk::new(1), Tasks::new());
-    let set = super::set("a", 1);
-    let exact = crate::codec::Proposal::new(&ursa_state::Command::Change(set.clone()))
+    let set = crate::support::set("a", 1);
+    let exact = ursa_store::codec::Proposal::new(&ursa_state::Command::Change(set.clone()))
         .unwrap()
         .size();
     for (limit, fits) in [(exact, true), (exact - 1, false)] {
@@ -167,7 +167,7 @@ async fn a_log_of_few_large_changes_is_shortened_too() {
         n += 1;
         assert!(n < 100, "no snapshot");
         let text = serde_json::json!({ "text": format!("{n} {}", "x".repeat(2_000_000)) });
-        let mut set = super::set("a", n);
+        let mut set = crate::support::set("a", n);
         match &mut set.ops[0] {
             ursa_state::Op::Put(put) => put.spec = text,
             other => panic!("{other:?}"),

@@ -6,9 +6,10 @@ use ursa_runtime::lease::Deadline;
 use ursa_state::{Applied, Basis, View};
 use ursa_test_kit::{patience, wait};
 
-use super::{Cut, Group, write};
+use super::nodes::{Group, patient};
+use super::{set, value, write};
 use crate::log::EntryId;
-use crate::tests::{set, value};
+use crate::net::faults::Cut;
 use crate::{LeaderWriteError, Store};
 
 /// Increments a number as a REST request would: reads it from the leader's local view, and proposes the new value in the same Raft term.
@@ -117,7 +118,7 @@ async fn follower_view(store: &Store, n: u64) -> (Basis, View) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_writes_on_its_view_only_if_the_leader_has_no_newer_one() {
-    let group = Group::of_three_with(super::patient()).await;
+    let group = Group::of_three_with(patient()).await;
     let leader = group.leader().await;
     let (leading, follower) = (group.store(leader), group.store(leader % 3 + 1));
     write(leading, "n", 1).await.unwrap();
@@ -151,7 +152,7 @@ async fn a_follower_writes_on_its_view_only_if_the_leader_has_no_newer_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_leader_sends_a_follower_back_to_the_read_barrier() {
-    let group = Group::of_three_with(super::patient()).await;
+    let group = Group::of_three_with(patient()).await;
     let leader = group.leader().await;
     let (leading, follower) = (group.store(leader), group.store(leader % 3 + 1));
     write(leading, "n", 1).await.unwrap();

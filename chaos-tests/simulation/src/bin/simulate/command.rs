@@ -101,7 +101,8 @@ struct One {
 /// a bug that is put into the store on purpose, to test the simulation. At least 95 % of the whole list must be caught.
 const WORST: usize = 10;
 
-fn main() -> ExitCode {
+/// Runs the command that the arguments name.
+pub fn run() -> ExitCode {
     let good = match Cli::parse().command {
         Command::Seeds(args) => seeds(&args),
         Command::One(args) => one(&args),
