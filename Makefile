@@ -53,15 +53,12 @@ build: basics ## first: build every program
 	$(CARGO) build --locked --bins
 
 # Copies, because a later build replaces the programs in $(TARGET)/debug while a check may be running them.
-# The file `commit` tells `make nightly` their source. It is empty for a checkout with changes.
 programs: ## package: build every program and copy it to target/programs, for PROGRAMS=target/programs
 	@rm -rf $(TARGET)/programs && mkdir -p $(TARGET)/programs
-	@.ci/nightly commit >$(TARGET)/programs/begun 2>/dev/null || true
 	@$(MAKE) --no-print-directory build
 	@$(cluster_tests)
 	$(call static_plugin)
 	@find $(TARGET)/debug -maxdepth 1 -type f -executable -exec cp -t $(TARGET)/programs {} +
-	@.ci/nightly commit 2>/dev/null | grep -xFf $(TARGET)/programs/begun >$(TARGET)/programs/commit || true; rm $(TARGET)/programs/begun
 
 build-tests: prerequisites
 	@.ci/build-tests
@@ -169,6 +166,11 @@ lint: lint-tools ## test: check format, clippy, scripts, dependencies and fences
 	$(CARGO) clippy --all-targets --locked -- -D warnings
 	@$(MAKE) --no-print-directory lint-scripts lint-dependencies
 	$(CARGO) test --locked -p ursa-features -p ursa-fences
+
+# What an editor runs. Then the store and its users as in a release, without the hooks for faults. The dependencies are checked only once.
+check-workspace: basics
+	$(CARGO) check --locked --workspace --all-targets
+	$(CARGO) check --locked --bin global-cp --bin zone-cp --bin simulate $(foreach crate,store simulation,--config profile.dev.package.ursa-$(crate).debug-assertions=false)
 
 lint-scripts: lint-tools
 	@.ci/lint-scripts

@@ -1,10 +1,7 @@
 # The nightly run, and the Rust tests that `make test` leaves out.
 
-nightly: ## test: run the long tests that are not green, and record their results; many hours | ONLY="chaos clusters" names targets or parts of .ci/nightly-targets.txt; AGAIN=1 repeats green ones; PROGRAMS=folder OLD=folder
+nightly: ## test: run the long tests that have not passed with this source; many hours | ONLY="chaos clusters" names targets or parts of .ci/nightly-targets.txt; AGAIN=1 repeats those that have passed; PROGRAMS=folder OLD=folder
 	@exec .ci/nightly $(if $(filter-out 0,$(AGAIN)),again,run) $(ONLY) $(PART)
-
-nightly-check: ## test: say which results of make nightly are green; a release needs all
-	@.ci/nightly check $(ONLY) $(PART)
 
 advisories: lint-tools ## test: look up the dependencies in RustSec's list of vulnerabilities, which it downloads
 	$(CARGO) deny --locked check advisories

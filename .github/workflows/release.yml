@@ -11,15 +11,29 @@ jobs:
   test:
     uses: ./.github/workflows/ci.yml
 
-  nightly:
+  # Targets of .ci/nightly-targets.txt that protect an upgrade. A skipped one fails too, so none may need Kuma, SPIRE or etcd.
+  long:
     runs-on: ubuntu-24.04
-    timeout-minutes: 10
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [advisories, upgrade-machines, upgrade-clusters, older, first-hour, chaos]
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          fetch-depth: 0 # The results name earlier commits.
-      - run: make nightly-check
+          fetch-depth: 0 # The upgrade tests build the last release from its commit.
+      - uses: ./.github/actions/prepare
+      - run: .github/as-root env SLACK=4 .ci/nightly run ${{ matrix.target }}
+      - if: always()
+        uses: actions/upload-artifact@v7
+        with:
+          name: logs-${{ matrix.target }}-${{ github.run_attempt }}
+          path: |
+            target/**/*.log
+            target/*/report.*
+          retention-days: 14
 
   # The build runs the code of dependencies, so it may neither sign nor publish. It uses no cache.
   build:
@@ -86,7 +100,7 @@ jobs:
 
   publish:
     if: github.event_name == 'push'
-    needs: [test, nightly, build, macos]
+    needs: [test, long, build, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
