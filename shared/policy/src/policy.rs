@@ -9,7 +9,12 @@ use serde::Deserialize;
 use serde_json::Value;
 use ursa_model::{
     Kind, Kri, Resource,
-    kind::{ALL, caller::Match, common::TargetRef},
+    kind::{
+        ALL,
+        caller::Match,
+        common::TargetRef,
+        mesh_traffic_permission::{DENY_IN_ALL_ZONES, RuleConf},
+    },
 };
 
 /// A policy, parsed.
@@ -76,7 +81,10 @@ impl Policy {
         let target = spec.get("targetRef").map(Option::<TargetRef>::deserialize).transpose()?.flatten();
         let to = items("to").map(ToItem::read).collect::<Result<_, _>>()?;
         // Kuma 2's `from` items apply to all inbound traffic.
-        let rules = items("rules").chain(items("from")).map(RuleItem::read).collect::<Result<_, _>>()?;
+        let mut rules: Vec<_> = items("rules").chain(items("from")).map(RuleItem::read).collect::<Result<_, _>>()?;
+        if resource.kind() == Kind::MeshTrafficPermission && resource.label(DENY_IN_ALL_ZONES) == Some("true") {
+            rules.iter_mut().try_for_each(RuleItem::deny_in_all_zones)?;
+        }
         let is_about_proxy = resource.kind().descriptor().policy.is_some_and(|policy| policy.proxy);
         let conf = spec.get("default").filter(|_| is_about_proxy).cloned().map(Arc::new);
         Ok(Self {
@@ -147,6 +155,20 @@ impl ToItem {
 }
 
 impl RuleItem {
+    /// Lets each exact ID in the `deny` list of a permission match in every trust domain. The stored policy keeps the IDs of the zones
+    /// that were known, so a zone of an earlier release or of Kuma still denies those.
+    fn deny_in_all_zones(&mut self) -> Result<(), serde_json::Error> {
+        let mut conf = RuleConf::deserialize(&*self.conf)?;
+        for id in conf.deny.iter_mut().filter_map(|entry| entry.spiffe_id.as_mut()) {
+            if let Some(wider) = id.in_any_domain() {
+                *id = wider;
+            }
+        }
+        conf.deny.dedup();
+        self.conf = Arc::new(serde_json::to_value(conf)?);
+        Ok(())
+    }
+
     fn read(item: &Value) -> Result<Self, serde_json::Error> {
         let matches = item.get("matches").map(Vec::deserialize).transpose()?.unwrap_or_default();
         let conf = item

@@ -11,7 +11,6 @@ use serde::Deserialize;
 use ursa_model::{
     Kind,
     kind::{
-        caller::SpiffeIdMatchType,
         dataplane::Dataplane,
         mesh_metric,
         mesh_traffic_permission::{Access, RuleConf},
@@ -73,10 +72,7 @@ fn applies(policy: &Policy, pod: &Parsed<Dataplane>) -> bool {
 fn denies_all_calls(policy: &Policy, ids: &[String]) -> bool {
     let is_denied = |entry: &Access| {
         let caller = entry.spiffe_id.as_ref().filter(|_| entry.sni.is_none() && !entry.names_requests());
-        caller.is_some_and(|caller| match caller.kind {
-            SpiffeIdMatchType::Exact => ids.contains(&caller.value),
-            SpiffeIdMatchType::Prefix => ids.iter().any(|id| id.starts_with(&caller.value)),
-        })
+        caller.is_some_and(|caller| ids.iter().any(|id| caller.matches(id)))
     };
     let rules = policy.rules.iter().filter(|rule| rule.conf.get("deny").is_some());
     let mut confs = rules.filter_map(|rule| RuleConf::deserialize(&*rule.conf).ok());

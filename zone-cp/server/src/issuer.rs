@@ -14,7 +14,7 @@ use std::{
 use rand::RngExt;
 use time::OffsetDateTime;
 use tracing::info;
-use ursa_model::{kind::mesh_identity::MeshIdentity, kuma_tags};
+use ursa_model::kuma_tags;
 use ursa_pki::{CertificateAuthority, SpiffeId, trust::Fingerprint};
 use ursa_policy::identity::tags_of;
 use ursa_zone_world::{
@@ -24,10 +24,6 @@ use ursa_zone_world::{
     world::World,
 };
 
-/// Life of a certificate unless the MeshIdentity says otherwise.
-const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
-/// Minimum certificate lifetime. With a shorter one, renewal would run without pause.
-const MIN_EXPIRY: Duration = Duration::from_secs(10);
 /// Delay before a failed renewal is retried.
 const RETRY: time::Duration = time::Duration::seconds(30);
 /// Delay before proxies get certificates from a new CA. Other proxies and zones receive the new CA's MeshTrust slightly later than this
@@ -263,7 +259,7 @@ fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Desired
                     .unwrap_or_default(),
                 spiffe_id,
                 ca: ca.fingerprint(),
-                expiry: expiry(&chosen.spec),
+                expiry: chosen.spec.certificate_lifetime(),
             },
             ca.clone(),
         ),
@@ -292,10 +288,4 @@ fn issue(basis: &Basis, ca: &CertificateAuthority, now: OffsetDateTime) -> Resul
         }),
         renew_at,
     })
-}
-
-pub(crate) fn expiry(identity: &MeshIdentity) -> Duration {
-    identity
-        .expiry()
-        .map_or(DEFAULT_EXPIRY, |e| if e.0.is_zero() { DEFAULT_EXPIRY } else { e.0.max(MIN_EXPIRY) })
 }

@@ -7,6 +7,7 @@ use tokio::{
 };
 use ursa_model::{Kind, labels};
 use ursa_test_kit::wait;
+use ursa_zone_world::proxy::NewStream;
 
 use crate::{envoy::binary, envoy_config::OneZone, https::PublicCa, support::spiffe_id};
 
@@ -173,4 +174,52 @@ async fn the_first_uri_of_a_certificate_is_the_caller_and_a_later_one_only_denie
         it.push_with_warnings().await;
         wait::for_state(caller, async || status(&it.http, "GET /").await, |got| *got == wanted).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn denial_for_all_zones_matches_the_whole_path_in_a_later_trust_domain() {
+    let Some(binary) = binary() else { return };
+    let (mut it, ca) = (OneZone::start(&binary).await, PublicCa::new());
+    let current = NewStream {
+        delays_tcp_routes: true,
+        ..NewStream::default()
+    };
+    it.zone.connect_as("backend-1", current);
+    it.zone.put_trust_in("north", &std::fs::read_to_string(ca.file()).unwrap());
+    let uris = [
+        "spiffe://default.north.mesh.local/ns/shop/sa/web".to_owned(),
+        "spiffe://other/api".to_owned(),
+    ];
+    it.zone.replace_certificate("frontend-1", ca.issue_uris(&uris));
+    // Each step changes the result, so that a wait cannot end on the result of the step before.
+    for (path, all_zones, is_let_in) in [
+        ("/ns/shop/sa/web", "false", true),
+        ("/ns/shop/sa/web", "true", false),
+        ("/sa/web", "true", true),
+        ("/api", "true", false),
+        ("/ns/shop/sa/we", "true", true),
+    ] {
+        let id = |kind: &str, value: &str| json!([{"spiffeID": {"type": kind, "value": value}}]);
+        let lists =
+            json!({"allow": id("Prefix", "spiffe://default."), "deny": id("Exact", &format!("spiffe://default.east.mesh.local{path}"))});
+        let own = [(labels::ORIGIN, "global"), ("ursa.io/deny-in-all-zones", all_zones)].map(|(key, value)| (key.into(), value.into()));
+        it.zone.put(
+            Kind::MeshTrafficPermission,
+            "all",
+            own.into(),
+            json!({"rules": [{"default": lists}]}),
+        );
+        it.push().await;
+        let expected = (if is_let_in { 200 } else { 403 }, is_let_in);
+        let call = async || (status(&it.http, "GET /").await, it.say("a").await == "A");
+        wait::for_state(path, call, |got| *got == expected).await;
+        if !is_let_in && path != "/api" {
+            // The proxy closes the connection before its first byte, so the caller reads no greeting.
+            let mut silent = BufReader::new(TcpStream::connect(&it.tcp).await.unwrap());
+            let mut greeting = String::new();
+            let read = tokio::time::timeout(std::time::Duration::from_secs(60), silent.read_line(&mut greeting));
+            assert_eq!(read.await.unwrap().unwrap_or_default(), 0);
+        }
+    }
+    assert_eq!(it.backend.complaints().await, Vec::<String>::new());
 }

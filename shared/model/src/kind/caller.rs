@@ -10,6 +10,8 @@ use crate::{name::is_dns1123_subdomain, validate::Violations};
 pub const MAX_MATCHES: usize = 4096;
 /// Longest SPIFFE ID, in bytes (SPIFFE-ID standard, 2.3).
 pub const MAX_SPIFFE_ID: usize = 2048;
+/// The beginning of a match for one path in every trust domain.
+pub const ANY_DOMAIN: &str = "spiffe://*";
 
 /// Matches callers by SPIFFE ID and SNI. All fields that are set must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -64,6 +66,29 @@ pub struct Rule<C> {
 }
 
 impl SpiffeIdMatch {
+    /// Whether this matches the caller with the SPIFFE ID `id`.
+    pub fn matches(&self, id: &str) -> bool {
+        match (self.kind, self.path_in_any_domain()) {
+            (SpiffeIdMatchType::Prefix, _) => id.starts_with(&self.value),
+            (SpiffeIdMatchType::Exact, None) => id == self.value,
+            (SpiffeIdMatchType::Exact, path) => spiffe_path(id) == path,
+        }
+    }
+
+    /// Returns the match for this exact ID's path in every trust domain. Validation refuses that form, so it is never stored.
+    pub fn in_any_domain(&self) -> Option<Self> {
+        let path = spiffe_path(&self.value).filter(|_| self.kind == SpiffeIdMatchType::Exact)?;
+        Some(Self {
+            kind: self.kind,
+            value: format!("{ANY_DOMAIN}{path}"),
+        })
+    }
+
+    /// Returns the path, if [`Self::in_any_domain`] has made this match.
+    pub fn path_in_any_domain(&self) -> Option<&str> {
+        self.value.strip_prefix(ANY_DOMAIN)
+    }
+
     fn check(&self) -> Result<(), &'static str> {
         let without_slash = self.value.strip_suffix('/').filter(|_| self.kind == SpiffeIdMatchType::Prefix);
         check_spiffe_id(without_slash.unwrap_or(&self.value))
@@ -133,6 +158,12 @@ pub fn validate_rules<C>(rules: &[Rule<C>], out: &mut Violations, conf: impl Fn(
         }
         conf(rule, &format!("{at}.default"), out);
     }
+}
+
+/// Returns the path of a SPIFFE ID with its first slash, or `None` if it has no path.
+pub fn spiffe_path(id: &str) -> Option<&str> {
+    let rest = id.strip_prefix("spiffe://")?;
+    rest.get(rest.find('/')?..)
 }
 
 /// Checks the syntax of a SPIFFE ID (SPIFFE-ID standard, 2.1 to 2.3).

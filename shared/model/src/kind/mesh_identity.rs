@@ -1,6 +1,8 @@
 //! MeshIdentity: which proxies get a SPIFFE identity, how it is named and who issues it. Source: Kuma, `pkg/core/resources/apis/meshidentity/api/v1alpha1`.
 //! Validation does not check that the CA can issue certificates. The zone reports that in the status.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -12,6 +14,11 @@ use super::{
     signed_ca::SignedCa,
 };
 use crate::{duration::GoDuration, kuma_tags, template, validate::Violations};
+
+/// Lifetime of a certificate, unless the MeshIdentity sets one.
+const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
+/// Minimum certificate lifetime. With a shorter one, renewal would run without pause.
+const MIN_EXPIRY: Duration = Duration::from_secs(10);
 
 /// Gives proxies a SPIFFE identity for mutual TLS, and says which CA issues their certificates.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -225,6 +232,12 @@ impl MeshIdentity {
     /// Whether the operator must create the MeshTrust for the identity's CA.
     pub fn needs_given_trust(&self) -> bool {
         self.trust_creation() == Some(false)
+    }
+
+    /// Returns the lifetime that the zone gives a workload certificate.
+    pub fn certificate_lifetime(&self) -> Duration {
+        let written = self.expiry().map(|expiry| expiry.0).filter(|expiry| !expiry.is_zero());
+        written.map_or(DEFAULT_EXPIRY, |expiry| expiry.max(MIN_EXPIRY))
     }
 
     /// The lifetime of a workload certificate, if it is set.

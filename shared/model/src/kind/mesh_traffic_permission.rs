@@ -16,6 +16,10 @@ use crate::validate::Violations;
 
 mod access;
 
+/// The label of the policies that `ursactl deny` writes. All policies of one denial have the same value.
+pub const DENIAL: &str = "ursa.io/denial";
+/// With this label set to `true`, each exact SPIFFE ID in a policy's `deny` lists matches its path in every trust domain.
+pub const DENY_IN_ALL_ZONES: &str = "ursa.io/deny-in-all-zones";
 /// Maximum number of rules of one policy.
 const MAX_RULES: usize = 1024;
 

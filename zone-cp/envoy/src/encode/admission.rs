@@ -1,6 +1,9 @@
 //! Derives from permissions and trust domains which callers may have connections at a filter chain.
 
-use ursa_model::kind::{caller::SpiffeIdMatchType, mesh_traffic_permission::Access};
+use ursa_model::kind::{
+    caller::{ANY_DOMAIN, SpiffeIdMatchType},
+    mesh_traffic_permission::Access,
+};
 use ursa_zone_xds::admission::{Admission, Caller, Callers};
 
 use crate::plan::{
@@ -23,7 +26,7 @@ pub(super) fn of_tcp(permissions: &Permissions, trusted: &[String]) -> Admission
     };
     Admission {
         allowed: callers(&permissions.allow).flat_map(trusted_part).collect(),
-        denied: callers(&permissions.deny).collect(),
+        denied: denied(permissions, trusted),
         tolerated: Callers::default(),
     }
 }
@@ -39,6 +42,18 @@ pub(super) fn of_http(routes: Option<&RouteConfig>, trusted: &[String]) -> Admis
         denied: Callers::default(),
         tolerated: tolerated.into_iter().collect(),
     }
+}
+
+/// Returns the denied callers. A denial for all zones counts once for each trust domain.
+fn denied(permissions: &Permissions, trusted: &[String]) -> Callers {
+    let in_each_domain = |caller: Caller| match caller.id.strip_prefix(ANY_DOMAIN) {
+        None => vec![caller],
+        Some(path) => Vec::from_iter(trusted.iter().map(|domain| Caller {
+            id: format!("{}{path}", domain.trim_end_matches('/')),
+            ..caller.clone()
+        })),
+    };
+    callers(&permissions.deny).flat_map(in_each_domain).collect()
 }
 
 fn callers(lists: &[Permission]) -> impl Iterator<Item = Caller> {

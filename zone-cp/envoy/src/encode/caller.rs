@@ -18,7 +18,11 @@ use envoy_types::{
             r#type::matcher::v3::{FilterStateMatcher, filter_state_matcher::Matcher},
         },
         google::protobuf::Any,
-        xds::r#type::matcher::v3::string_matcher::MatchPattern,
+        xds::r#type::matcher::v3::{
+            RegexMatcher,
+            regex_matcher::{EngineType, GoogleRe2},
+            string_matcher::MatchPattern,
+        },
     },
     util::pack_any,
 };
@@ -37,7 +41,14 @@ pub(crate) const CALLER_ID: &str = "connection.uri_san_peer_certificate";
 
 /// Returns the tests of a certificate's joined URIs, of which one must hold. With [`Spelling::Lenient`], a later URI matches too.
 pub(super) fn patterns(id: &SpiffeIdMatch, spelling: Spelling) -> Vec<MatchPattern> {
-    use MatchPattern::{Contains, Exact, Prefix, Suffix};
+    use MatchPattern::{Contains, Exact, Prefix, SafeRegex, Suffix};
+    if let Some(path) = id.path_in_any_domain() {
+        let earlier_uris = if spelling == Spelling::Lenient { r"(?:\C*,)?" } else { "" };
+        return vec![SafeRegex(RegexMatcher {
+            regex: format!(r"{earlier_uris}spiffe://[^/,]*\Q{path}\E(?:,\C*)?"),
+            engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
+        })];
+    }
     let value = &id.value;
     let mut all = match id.kind {
         SpiffeIdMatchType::Exact => vec![Exact(value.clone()), Prefix(format!("{value},"))],

@@ -13,7 +13,10 @@ use envoy_types::pb::{
     envoy::config::accesslog::v3::{AccessLog, AccessLogFilter, ResponseFlagFilter, access_log_filter::FilterSpecifier},
     google::protobuf::Any,
 };
-use ursa_model::kind::{caller::SpiffeIdMatchType, mesh_traffic_permission::Access};
+use ursa_model::kind::{
+    caller::{SpiffeIdMatch, SpiffeIdMatchType},
+    mesh_traffic_permission::Access,
+};
 
 use super::{
     caller::{self, CALLER_ID},
@@ -38,12 +41,26 @@ fn literal(text: &str) -> String {
     format!("'{}'", text.chars().map(escape).collect::<String>())
 }
 
+/// Builds the CEL condition that the caller's ID has this path, in any trust domain. The expression counts slashes, because Envoy limits
+/// CEL's regular expressions to 100 instructions (`createBuilder` in `source/extensions/filters/common/expr/evaluator.cc`).
+fn has_path(path: &str) -> String {
+    const MAX_COUNTED_SEGMENTS: usize = 12;
+    let (ends, segments) = (format!("{CALLER_ID}.endsWith({})", literal(path)), path.matches('/').count());
+    let longer = literal(&format!("^([!-.0-~]*/){{{}}}", segments + 3));
+    match segments <= MAX_COUNTED_SEGMENTS {
+        true => format!("{ends} && !{CALLER_ID}.matches({longer})"),
+        false => ends,
+    }
+}
+
 /// Builds the CEL condition that the caller matches one of these lists. Exact SPIFFE IDs go into a
 /// single `in [...]` test, because there may be hundreds.
 fn is_in(lists: &[Permission]) -> String {
     let (mut ids, mut conditions) = (Vec::new(), Vec::new());
     for Access { spiffe_id, sni, .. } in lists.iter().flat_map(|list| &list.matches) {
+        let path = spiffe_id.as_ref().and_then(SpiffeIdMatch::path_in_any_domain);
         let id = match spiffe_id {
+            Some(_) if path.is_some() => path.map(has_path),
             Some(id) if id.kind == SpiffeIdMatchType::Prefix => Some(format!("{CALLER_ID}.startsWith({})", literal(&id.value))),
             Some(id) if sni.is_none() => {
                 ids.push(literal(&id.value));

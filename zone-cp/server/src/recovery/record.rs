@@ -9,7 +9,7 @@ use ursa_state::{
 };
 use ursa_zone_world::{authority::Authority, world::World};
 
-use crate::{derive::trust, issuer};
+use crate::derive::trust;
 
 /// The name of the Config.
 const NAME: &str = RecordKind::Recovery.name();
@@ -75,7 +75,7 @@ pub(crate) fn expired_roots(world: &World, view: &View, now: Timestamp) -> Vec<O
     let mut ops = Vec::new();
     for mesh in world.meshes.values() {
         for identity in mesh.identities.iter().filter(|identity| identity.spec.generates_ca()) {
-            if matches!(mesh.authority(identity), Authority::Ready(_)) && passed > issuer::expiry(&identity.spec).as_millis() {
+            if matches!(mesh.authority(identity), Authority::Ready(_)) && passed > identity.spec.certificate_lifetime().as_millis() {
                 ops.extend(roots.iter().find_map(|root| trust::unpublish(world, mesh, identity, root)));
             }
         }

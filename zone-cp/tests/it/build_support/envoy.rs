@@ -53,7 +53,8 @@ impl Envoy {
         let bootstrap = json!({
             "node": {"id": node, "cluster": "test", "metadata": {"ursa.io/proxy": {"mesh": "default", "zone": "test-zone"}}},
             "admin": {"address": {"pipe": {"path": socket}}},
-            "layered_runtime": {"layers": [{"name": "kuma", "static_layer": {"re2.max_program_size.error_level": 4_294_967_295_u32}}]},
+            "layered_runtime": {"layers": [{"name": "kuma", "static_layer": {"re2.max_program_size.error_level": 4_294_967_295_u32,
+                "envoy.reloadable_features.tcp_proxy_delay_route_selection": true}}]},
             "dynamic_resources": {
                 "lds_config": ads_source,
                 "cds_config": ads_source,
