@@ -22,6 +22,7 @@ mod health;
 mod hints;
 mod jsonpath;
 mod kinds;
+mod lifted_denials;
 mod plan;
 mod report;
 mod resource;
@@ -36,8 +37,8 @@ mod wait;
 
 use access::{Access, InMesh};
 use commands::{
-    add, alarms, allow, apply, auth, ca, check, cluster, context, delete, describe, edit, events, explain, get, gui, history, inspect,
-    install, lock, rollout, suggest, support_bundle, tap, token, top, traffic, uninstall, upgrade, why, zones,
+    add, alarms, allow, apply, auth, ca, check, cluster, context, delete, deny, describe, edit, events, explain, get, gui, history,
+    inspect, install, lock, pair::PairFlags, rollout, suggest, support_bundle, tap, token, top, traffic, uninstall, upgrade, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
 use ursa_ctl_client::error::{Error, Exit, Result};
@@ -95,8 +96,8 @@ pub enum Command {
     Lock(lock::Lock),
     /// Let a caller call a service, and wait until that is in effect
     Allow(allow::Allow),
-    /// Forbid a caller to call a service, whatever else allows it, and wait until that is in effect everywhere
-    Deny(allow::Deny),
+    /// Forbid a caller to call a service, or all services, whatever else allows it, and wait until that is in effect everywhere
+    Deny(deny::Deny),
     /// Show and control rollouts: changes that go to the zones in waves
     #[command(subcommand)]
     Rollout(rollout::Rollout),
@@ -213,9 +214,12 @@ impl Command {
             | Self::Delete(delete::Delete { place, .. })
             | Self::Add(add::Add { place, .. })
             | Self::Lock(lock::Lock { place, .. })
-            | Self::Allow(allow::Allow { place, .. })
-            | Self::Deny(allow::Deny {
-                calls: allow::Allow { place, .. },
+            | Self::Allow(allow::Allow {
+                flags: PairFlags { place, .. },
+                ..
+            })
+            | Self::Deny(deny::Deny {
+                flags: PairFlags { place, .. },
                 ..
             })
             | Self::Events(events::Events { place, .. })

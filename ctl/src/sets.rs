@@ -12,6 +12,7 @@ use ursa_model::labels::{ORIGIN, is_label_value};
 
 use crate::documents::{Document, Files, Input};
 use crate::kinds::{Kind, Kinds, part};
+use crate::lifted_denials;
 use crate::resource::{label, meta};
 use crate::terminal::{safe, warn};
 
@@ -19,6 +20,9 @@ use crate::terminal::{safe, warn};
 const LABEL: &str = "ursa.io/set";
 /// Types that `--prune` deletes only with `--prune-also`, because deleting them stops all calls in a mesh.
 const GUARDED: [&str; 2] = ["Mesh", "MeshIdentity"];
+
+/// The word with which `--prune-also` lets `--prune` delete the policies of `ursactl deny`.
+const DENIAL: &str = "Denial";
 
 /// Flags of `apply` and `diff`.
 #[derive(Args, Clone, Debug, Default)]
@@ -31,7 +35,7 @@ pub(crate) struct Set {
     #[arg(long, requires = "set")]
     pub prune: bool,
     /// Let --prune also delete these types, which it otherwise keeps
-    #[arg(long, value_name = "TYPE,TYPE", value_delimiter = ',', requires = "prune", ignore_case = true, value_parser = GUARDED)]
+    #[arg(long, value_name = "TYPE,TYPE", value_delimiter = ',', requires = "prune", ignore_case = true, value_parser = [GUARDED[0], GUARDED[1], DENIAL])]
     prune_also: Vec<String>,
 }
 
@@ -166,7 +170,21 @@ impl Set {
                 unread.join(", ")
             ));
         }
-        let is_allowed = |kind: &str| !GUARDED.contains(&kind) || self.prune_also.iter().any(|also| also.eq_ignore_ascii_case(kind));
+        let is_named = |kind: &str| self.prune_also.iter().any(|also| also.eq_ignore_ascii_case(kind));
+        if let Some(one) = pruned
+            .iter()
+            .find(|one| lifted_denials::is_denial(&one.stored) && !is_named(DENIAL))
+        {
+            return Err(Error::usage(format!(
+                "{} is not in the files, and deleting it lifts a denial. Nothing was changed: restore its file, or add --prune-also {DENIAL}",
+                one.title()
+            )));
+        }
+        pruned
+            .iter()
+            .filter_map(|one| lifted_denials::warning(&one.stored, None))
+            .for_each(|warning| warn(&warning));
+        let is_allowed = |kind: &str| !GUARDED.contains(&kind) || is_named(kind);
         match pruned.iter().find(|one| !is_allowed(&one.kind.name)) {
             Some(one) => Err(Error::usage(format!(
                 "{} is not in the files, and its mesh needs it. Nothing was changed: restore its file, or add --prune-also {}",

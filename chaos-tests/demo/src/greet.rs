@@ -237,7 +237,7 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
         &"Deny the frontend's calls. Now the answer is \"RBAC: access denied\":",
         &["ursactl deny frontend backend".to_owned(), call],
     );
-    add(&"Allow them again:", &["ursactl allow frontend backend".to_owned()]);
+    add(&"Allow them again:", &["ursactl deny frontend backend --lift".to_owned()]);
     add(
         &"Roll out a timeout that is too short, while calls run. It reaches one zone, and Ursa rolls it back:",
         &[

@@ -15,6 +15,30 @@ fn timeout(name: &str) -> Value {
 }
 
 #[tokio::test]
+async fn prune_lifts_a_denial_only_on_request_and_warns() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
+        return;
+    };
+    clouds.start_global(port::KDS).await.unwrap();
+    let run = async |command: &str| clouds.ursactl_with_notes(&Vec::from_iter(command.split(' '))).await.unwrap();
+    let folder = clouds.paths.data.join("git");
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::write(folder.join("a.yaml"), timeout("a").to_string()).unwrap();
+    let denial = run("deny spiffe://default.east.mesh.local/workload/web --dry-run").await.1;
+    std::fs::write(folder.join("denial.yaml"), denial).unwrap();
+    assert!(run("apply --prune --set git -f git").await.0);
+    std::fs::remove_file(folder.join("denial.yaml")).unwrap();
+
+    let (is_done, _, printed) = run("apply --prune --set git -f git").await;
+    assert!(!is_done && printed.contains("--prune-also Denial"), "{printed}");
+    assert!(run("get mtp").await.1.contains("deny-workload-web"));
+    let (is_done, _, printed) = run("apply --prune --set git -f git --prune-also denial").await;
+    assert!(is_done && printed.contains("this lifts a denial"), "{printed}");
+    assert!(!run("get mtp").await.1.contains("deny-workload-web"));
+}
+
+#[tokio::test]
 async fn only_what_the_set_has_applied_and_no_longer_has_is_deleted() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {

@@ -1,21 +1,16 @@
-//! `ursactl allow` and `deny`: write the MeshTrafficPermission for one caller and one service. The control plane resolves their names.
+//! `ursactl allow`: writes the MeshTrafficPermission for one caller and one service. The control plane resolves their names.
 use clap::Args;
-use hyper::Method;
-use serde_json::json;
-use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::client::Client;
 use ursa_ctl_client::contexts::Context;
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::error::{Exit, Result};
 use ursa_diagnosis::listed;
 use ursa_diagnosis::why::pair::PairPermissions;
 
-use super::apply::warnings;
-use crate::access::InMesh;
+use super::pair::{self, PairChange, PairFlags};
 use crate::clusters::kubectl::{Cluster, Object};
 use crate::clusters::workload::{KINDS, Workload};
-use crate::kinds::part;
-use crate::resource::{meta, yaml};
-use crate::terminal::{line, print_data, print_step, warn};
-use crate::wait::{Scope, Until, Wait};
+use crate::terminal::{note, warn};
+use crate::wait::Until;
 
 #[derive(Args, Clone, Debug)]
 pub struct Allow {
@@ -25,54 +20,18 @@ pub struct Allow {
     /// The service: `orders`, `orders.shop`, `west/orders`, or `orders:8080` for one port
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: String,
-    /// Include the zones in which the caller does not run now. Name a Pod that runs nowhere as SERVICEACCOUNT.NAMESPACE
-    #[arg(long)]
-    not_running: bool,
-    /// Only print the policy
-    #[arg(long)]
-    dry_run: bool,
     #[command(flatten)]
-    wait: Wait,
-    #[command(flatten)]
-    pub place: InMesh,
-}
-
-#[derive(Args, Clone, Debug)]
-pub struct Deny {
-    /// Deny the caller even if that cuts off other workloads with the same identity
-    #[arg(long)]
-    force: bool,
-    #[command(flatten)]
-    pub calls: Allow,
-}
-
-impl Deny {
-    pub fn run(&self) -> Result<()> {
-        self.calls.decide(Some(self))
-    }
+    pub flags: PairFlags,
 }
 
 impl Allow {
-    pub fn run(&self) -> Result<()> {
-        self.decide(None)
-    }
-
-    /// Asks the control plane for the policies that decide the calls of `caller`.
-    fn policies(&self, client: &mut Client, mesh: &str, caller: &str, denies: bool, not_running: bool) -> Result<PairPermissions> {
-        let of_mesh = format!("/meshes/{}", part(mesh));
-        let (caller, service) = (part(caller), part(&self.service));
-        let answer = client
-            .find(&format!(
-                "{of_mesh}/_permission/{caller}/{service}?deny={denies}&notRunning={not_running}"
-            ))
-            .map_err(|error| Error::new(error.exit(), error.to_string().trim_start_matches("bad request: ")));
-        let Some(answer) = answer? else {
-            return Err(match client.find(&of_mesh)? {
-                Some(_) => Error::failed("this control plane is of an earlier version: upgrade it, or apply a MeshTrafficPermission"),
-                None => Error::new(Exit::NotFound, format!("there is no mesh {mesh}")),
-            });
-        };
-        typed(&answer)
+    fn policies(&self, client: &mut Client, mesh: &str, caller: &str, not_running: bool) -> Result<PairPermissions> {
+        pair::policies(
+            client,
+            mesh,
+            &[caller, &self.service],
+            &format!("deny=false&notRunning={not_running}"),
+        )
     }
 
     /// Returns the permissions for a workload that has no Pod now, such as a CronJob. Returns `None` if no known cluster has it.
@@ -97,10 +56,12 @@ impl Allow {
                 .template()
                 .and_then(|pod| pod.spec.as_ref()?.service_account_name.as_deref());
             let account = account.unwrap_or("default");
-            let own = self.policies(client, mesh, &format!("{zone}/{account}.{namespace}"), false, true)?;
+            let own = self.policies(client, mesh, &format!("{zone}/{account}.{namespace}"), true)?;
             let all = found.get_or_insert_default();
             all.items.extend(own.items);
             all.denied_by.extend(own.denied_by);
+            all.denial.extend(own.denial);
+            all.widens |= own.widens;
             all.warnings.extend(own.warnings);
             all.warnings.extend((account != name).then(|| {
                 format!(
@@ -112,60 +73,48 @@ impl Allow {
         Ok(found)
     }
 
-    fn decide(&self, deny: Option<&Deny>) -> Result<()> {
-        let Self { caller, service, .. } = self;
-        let context = self.place.access.resolve()?;
-        let (mut client, mesh) = self.place.open_with(&context)?;
-        let found = match self.policies(&mut client, &mesh, caller, deny.is_some(), self.not_running) {
-            Err(error) if error.exit() == Exit::Failed && deny.is_none() && !caller.starts_with("spiffe:") => {
+    pub fn run(&self) -> Result<()> {
+        let Self { caller, service, flags } = self;
+        let context = flags.place.access.resolve()?;
+        let (mut client, mesh) = flags.place.open_with(&context)?;
+        let found = match self.policies(&mut client, &mesh, caller, flags.not_running) {
+            Err(error) if error.exit() == Exit::Failed && !caller.starts_with("spiffe:") => {
                 self.policies_of_idle(&mut client, &mesh, &context)?.ok_or(error)?
             }
             found => found?,
         };
-        found.warnings.iter().for_each(|warning| warn(warning));
-        if !found.same_identity.is_empty() {
-            let others = listed(&found.same_identity);
-            let shared = format!(
-                "this applies to all workloads with the identity of {caller}, so also to {others}. Give a Pod its own ServiceAccount"
-            );
-            if deny.is_some_and(|deny| !deny.force) && !self.dry_run {
-                return Err(Error::failed(format!("{shared}, or pass --force. Nothing was changed")));
-            }
-            warn(&shared);
-        }
-        if !found.denied_by.is_empty() {
-            let policies = listed(&found.denied_by);
+        found
+            .warnings
+            .iter()
+            .cloned()
+            .chain(pair::shared_identity(&found, caller))
+            .for_each(|warning| warn(&warning));
+        // The printed permission lifts no denial, whoever applies it.
+        let denying = listed(
+            found
+                .denied_by
+                .iter()
+                .filter(|policy| flags.dry_run || !found.denial.contains(*policy)),
+        );
+        if !denying.is_empty() {
             warn(&format!(
-                "a denial wins over this permission. To lift it, edit or delete the MeshTrafficPermission {policies}"
+                "a denial wins over this permission. To lift it, edit or delete the MeshTrafficPermission {denying}"
             ));
         }
-        if self.dry_run {
-            return found
-                .items
-                .iter()
-                .try_for_each(|policy| print_data(&format!("---\n{}", yaml(policy)?)));
+        if flags.dry_run {
+            return pair::print_policies(&found.items);
         }
-        let written = client.call(Method::POST, "/changesets", Some(&json!(found.items)))?;
-        warnings(&written.body);
-        let (verb, until) = if deny.is_some() {
-            ("denies", Until::All)
-        } else {
-            ("allows", Until::Proxies)
+        let change = PairChange {
+            mesh: &mesh,
+            put: if found.widens { &[] } else { &found.items },
+            lifted: &found.denial,
         };
-        for policy in &found.items {
-            let done = format!(
-                "{} {} {verb} the calls of {caller} to {service}",
-                meta(policy).kind,
-                meta(policy).name
-            );
-            print_step(&(line(&done) + "\n"))?;
+        let written = change.write(&mut client, &format!("allows the calls of {caller} to {service}"))?;
+        if found.widens {
+            note(&format!(
+                "{caller} has its earlier permissions again, which allow only some calls to {service}. To allow all, repeat the command."
+            ));
         }
-        let wait = Wait {
-            wait: self.wait.wait.or(Some(until)),
-            ..self.wait
-        };
-        let is_new = !typed::<ursa_api::writes::ChangesetResult>(&written.body)?.changes.is_empty();
-        let scope = Scope::resources(found.items.iter().map(meta).map(|one| [one.kind, one.mesh, one.name]));
-        wait.after_writes_in(&mut client, usize::from(is_new), &written, &scope)
+        change.wait(&mut client, &written, flags, Until::Proxies)
     }
 }

@@ -138,6 +138,10 @@ fn steps(client: &mut Client, files: &Files, set: &Set, mesh: &str, is_dry: bool
     let step = |mut document: Document| {
         let before = client.find(&document.kind.item(&document.mesh, &document.name))?;
         set.claim(&mut document, before.as_ref());
+        let lifted = before
+            .as_ref()
+            .and_then(|before| crate::lifted_denials::warning(before, Some(&document.value)));
+        lifted.iter().for_each(|warning| warn(warning));
         Ok(Step {
             document,
             before,

@@ -80,6 +80,14 @@ impl From<Event> for LostProxy {
 }
 
 impl LostProxy {
+    /// Rebuilds the proxy's Dataplane, without its ports.
+    pub(crate) fn dataplane(&self) -> Option<std::sync::Arc<Resource>> {
+        let key = ursa_model::ResourceKey::new(ursa_model::Kind::Dataplane, &self.mesh, self.name_in_zone()).ok()?;
+        let mut own = self.labels.clone();
+        own.extend([(labels::WORKLOAD, &self.workload), (labels::ZONE, &self.zone)].map(|(key, value)| (key.to_owned(), value.clone())));
+        Some(Resource::unstored(key, own, serde_json::json!({"networking": {"address": ""}})).into())
+    }
+
     /// Returns the proxy's name without the hash that zone sync adds.
     pub fn name_in_zone(&self) -> &str {
         match (self.labels.get(labels::DISPLAY_NAME), self.name.rsplit_once('-')) {

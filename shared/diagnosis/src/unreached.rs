@@ -5,19 +5,18 @@ use std::{
     sync::Arc,
 };
 
-use serde_json::json;
 use ursa_api::in_effect::InEffect;
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::common::TargetRef,
-    labels::{K8S_NAMESPACE, WORKLOAD, ZONE, is_stand_in},
+    labels::{K8S_NAMESPACE, is_stand_in},
     service_labels::{POD_PHASE, STARTING},
 };
 use ursa_policy::{Parsed, select::is_shadow, selects};
 use ursa_questions::{in_effect::MAX_LISTED, survey::Proxies};
 use ursa_state::{Catalog, View};
 
-use crate::{LostProxy, health::insight_of};
+use crate::{LostProxy, health::insight_of, why::pair::ShutOutCallers};
 
 /// The changes whose proxies count.
 #[derive(Clone, Debug)]
@@ -78,8 +77,11 @@ pub fn of(catalog: &Catalog, answer: &InEffect, lost: &[LostProxy], scope: &Scop
         by_zone.entry(proxy.zone().unwrap_or_default().to_owned()).or_default().push(proxy);
     }
     let changed = scope.versions(&catalog.durable);
+    // A caller that is shut out is often lost or revoked. Its own proxy need not confirm that.
+    let shut_out = ShutOutCallers::of(catalog, changed.as_deref().unwrap_or_default());
     let is_affected = |proxy: &Arc<Resource>, lost: Option<&LostProxy>| {
         !is_stand_in(&proxy.labels)
+            && !shut_out.as_ref().is_some_and(|callers| callers.include(proxy))
             && scope.has_namespace(proxy.label(K8S_NAMESPACE))
             && changed
                 .as_ref()
@@ -97,22 +99,12 @@ pub fn of(catalog: &Catalog, answer: &InEffect, lost: &[LostProxy], scope: &Scop
                 .map(|proxy| name_in_zone(proxy)),
         );
         for one in lost.iter().filter(|one| one.zone == *zone && !one.is_forgotten) {
-            let counts = dataplane_of(one).is_none_or(|proxy| is_affected(&proxy, Some(one)));
+            let counts = one.dataplane().is_none_or(|proxy| is_affected(&proxy, Some(one)));
             names.extend(counts.then(|| one.name_in_zone().to_owned()));
         }
         found.extend((!names.is_empty()).then(|| (zone.clone(), Proxies::at_most(MAX_LISTED, names.iter().map(String::as_str)))));
     }
     found
-}
-
-/// Rebuilds the Dataplane of a lost proxy, without its ports.
-fn dataplane_of(lost: &LostProxy) -> Option<Arc<Resource>> {
-    let (key, mut labels) = (
-        ResourceKey::new(Kind::Dataplane, &lost.mesh, lost.name_in_zone()).ok()?,
-        lost.labels.clone(),
-    );
-    labels.extend([(WORKLOAD.to_owned(), lost.workload.clone()), (ZONE.to_owned(), lost.zone.clone())]);
-    Some(Arc::new(Resource::unstored(key, labels, json!({"networking": {"address": ""}}))))
 }
 
 /// Keeps those of a zone's proxies that it reports as offline. Returns the names of offline proxies that this control plane does not know.
@@ -160,7 +152,11 @@ fn may_affect(changed: &Resource, proxy: &Arc<Resource>, lost: Option<&LostProxy
 
 #[cfg(test)]
 mod tests {
-    use ursa_model::Labels;
+    use serde_json::json;
+    use ursa_model::{
+        Labels,
+        labels::{WORKLOAD, ZONE},
+    };
 
     use super::*;
     use crate::why::tests::Mesh;

@@ -26,6 +26,9 @@ pub fn for_pair(pair: &Pair, state: &MeshState<'_>) -> Result<PairPermissions, S
 
 /// Returns one policy for each port in each zone. They lack the label [`UNLOCKED`], so `ursactl lock` keeps them.
 fn open_ports(pair: &Pair, state: &MeshState<'_>) -> Result<PairPermissions, String> {
+    if pair.service.is_empty() {
+        return Err("callers without a sidecar have no identity to deny: `ursactl lock` closes the ports that are open to them".to_owned());
+    }
     let (named, entrances) = (ServiceName::read(state, &pair.service)?, Entrances::new(state));
     let hidden = hidden_zones::of_mesh(state.catalog, state.mesh);
     let (mut found, mut zones, mut unlisted) = (PairPermissions::default(), BTreeSet::new(), BTreeSet::new());

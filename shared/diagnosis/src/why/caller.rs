@@ -7,7 +7,7 @@ use ursa_model::{kind::dataplane::Dataplane, labels, read::nearest};
 use ursa_policy::Parsed;
 
 use super::{
-    Finding, Step,
+    Finding, Step, cut_off,
     mesh::{Connection, MeshState, listed},
 };
 
@@ -25,7 +25,12 @@ pub(super) fn find(state: &MeshState<'_>, caller: &str) -> (Option<Arc<Parsed<Da
     let of_workload = |proxy: &&Arc<Parsed<Dataplane>>| means(proxy.resource.reported_workload(), proxy);
     let of_account = |proxy: &&Arc<Parsed<Dataplane>>| means(proxy.resource.workload(), proxy);
     let by = |wanted: &dyn Fn(&&Arc<Parsed<Dataplane>>) -> bool| -> Proxies { state.proxies.iter().filter(wanted).cloned().collect() };
-    let found = [by(&called), by(&of_workload), by(&of_account), of_service(state, name)];
+    let lost = state.lost.iter().map(|(proxy, _)| proxy);
+    let lost = lost
+        .filter(|proxy| called(proxy) || of_workload(proxy) || of_account(proxy))
+        .cloned()
+        .collect();
+    let found = [by(&called), by(&of_workload), by(&of_account), of_service(state, name), lost];
     let is_in = |zone: &str, proxy: &Arc<Parsed<Dataplane>>| state.zone(&proxy.resource) == zone;
     let is_wanted = |proxy: &Arc<Parsed<Dataplane>>| named_zone.is_none_or(|zone| is_in(zone, proxy));
     let anywhere = BTreeSet::from_iter(found.iter().flatten().map(|proxy| state.zone(&proxy.resource).to_owned()));
@@ -52,6 +57,13 @@ pub(super) fn find(state: &MeshState<'_>, caller: &str) -> (Option<Arc<Parsed<Da
     if found.len() > 1 {
         message += &format!(" stands for the {} proxies of {name}", found.len());
     }
+    if let Some(time) = state.lost_at(&proxy.resource) {
+        let message = format!("{message} is lost since {}", time.rfc3339());
+        let advice = "`ursactl events --warnings` says what happened, such as a refused token";
+        let finding = cut_off::may_still_call(state, &proxy, &message, advice);
+        let expired = || Finding::failed(Step::Caller, format!("{message}, and has no valid certificate"), advice);
+        return (Some(proxy), finding.unwrap_or_else(expired));
+    }
     let mut finding = match state.connection(&proxy.resource) {
         Connection::Online if found.len() > 1 => Finding::ok(Step::Caller, message),
         Connection::Online => Finding::ok(Step::Caller, message + " is connected"),
@@ -65,13 +77,15 @@ pub(super) fn find(state: &MeshState<'_>, caller: &str) -> (Option<Arc<Parsed<Da
             format!("{message} still belongs to Kuma, so Kuma's policies route its calls"),
             "Inspect it with kumactl",
         ),
-        Connection::Offline(since) => Finding::failed(
-            Step::Caller,
-            format!("{message} is not connected to its control plane{}", left(since)),
-            format!(
+        Connection::Offline(since) => {
+            let has_connected = since.is_some();
+            let message = format!("{message} is not connected to its control plane{}", left(since));
+            let advice = format!(
                 "`ursactl describe proxy {title}` says what happened, such as a refused token. Start its sidecar only if it has stopped"
-            ),
-        ),
+            );
+            let finding = cut_off::may_still_call(state, &proxy, &message, &advice).filter(|_| has_connected);
+            finding.unwrap_or_else(|| Finding::failed(Step::Caller, message, advice))
+        }
     };
     if !others.is_empty() {
         finding.message += &format!("; {name} also runs in {}", listed(&others));

@@ -22,7 +22,7 @@ use ursa_traffic::{Callee, Edge};
 
 pub(super) use crate::listed;
 use crate::{
-    evidence, health,
+    LostProxy, evidence, health,
     inspect::{self, MeshPicture},
 };
 
@@ -54,9 +54,11 @@ pub struct MeshState<'a> {
     pub(crate) catalog: &'a Catalog,
     pub(crate) mesh: &'a str,
     here: Option<&'a str>,
-    now: Timestamp,
+    pub(super) now: Timestamp,
     pub(crate) picture: MeshPicture,
     pub(crate) proxies: Vec<Arc<Parsed<Dataplane>>>,
+    /// The proxies that have lost their Dataplane but may still run, each with the time of that loss.
+    pub(super) lost: Vec<(Arc<Parsed<Dataplane>>, Timestamp)>,
     identities: Vec<Arc<Parsed<MeshIdentity>>>,
     /// A cache of the merged policies, by the name of the proxy.
     matched: Mutex<BTreeMap<String, Arc<Matched>>>,
@@ -73,9 +75,43 @@ impl<'a> MeshState<'a> {
             now,
             picture: MeshPicture::of(catalog, mesh),
             proxies: inspect::dataplanes(catalog, mesh),
+            lost: Vec::new(),
             identities: identities.filter_map(|r| Parsed::parse(r).ok()).map(Arc::new).collect(),
             matched: Mutex::default(),
         }
+    }
+
+    /// Adds the lost proxies, so that they can be named as callers.
+    #[must_use]
+    pub fn with_lost(mut self, lost: &[LostProxy]) -> Self {
+        let read = |one: &LostProxy| {
+            Some((
+                Arc::new(Parsed::parse(one.dataplane()?).ok()?),
+                Timestamp::parse_rfc3339(&one.time)?,
+            ))
+        };
+        self.lost = lost.iter().filter(|one| one.mesh == self.mesh).filter_map(read).collect();
+        self
+    }
+
+    /// Returns when a proxy was lost, or `None` if it has a Dataplane.
+    pub(super) fn lost_at(&self, proxy: &Resource) -> Option<Timestamp> {
+        let mut lost = self.lost.iter();
+        lost.find(|(one, _)| std::ptr::eq(&raw const *one.resource, proxy))
+            .map(|(_, time)| *time)
+    }
+
+    /// Returns when a certificate of this mesh that was issued up to `issued` expires at the latest. Returns `None` if nothing limits a
+    /// proxy's calls that way: SPIRE renews certificates without the control plane, and plain text needs none.
+    pub(super) fn latest_expiry(&self, issued: Timestamp) -> Option<Timestamp> {
+        let lifetimes = self.identities.iter().map(|one| one.spec.certificate_lifetime());
+        let longest = lifetimes.max().filter(|_| !self.identities.iter().any(|one| one.spec.is_spire()))?;
+        Some(Timestamp(issued.0.saturating_add(u64::try_from(longest.as_millis()).ok()?)))
+    }
+
+    /// Returns when the certificate expires that the zone has last issued to a proxy.
+    pub(super) fn certificate_expiry(&self, proxy: &Resource) -> Option<Timestamp> {
+        Timestamp::parse_rfc3339(&self.insight(proxy)?.mtls?.certificate_expiration_time?)
     }
 
     /// Returns the merged policies of a proxy.
@@ -192,7 +228,9 @@ impl<'a> MeshState<'a> {
             .iter()
             .find(|i| i.spec.provider.is_none() || self.may_have_issued(i, zone));
         // Assume that the proxy has its certificate, because the control plane cannot see certificates that SPIRE or Kuma issues.
-        if let Some(unseen) = in_force.filter(|i| i.spec.is_spire() || self.connection(&proxy.resource) == Connection::AtKuma) {
+        // It does not know the certificate of a lost proxy either.
+        let is_unseen = self.lost_at(&proxy.resource).is_some() || self.connection(&proxy.resource) == Connection::AtKuma;
+        if let Some(unseen) = in_force.filter(|i| i.spec.is_spire() || is_unseen) {
             return named(unseen);
         }
         let issued = self.insight(&proxy.resource).and_then(|insight| insight.mtls);

@@ -17,7 +17,7 @@ use ursa_questions::in_effect::{Lagging, ZoneProxies};
 use ursa_state::Catalog;
 use ursa_traffic::Edge;
 
-use crate::{Verdict, evidence, hazards::Survey};
+use crate::{LostProxy, Verdict, evidence, hazards::Survey};
 
 mod answer;
 pub(crate) mod authorizers;
@@ -28,6 +28,7 @@ mod called;
 mod caller;
 pub(crate) mod calls;
 pub mod counters;
+mod cut_off;
 mod faults;
 mod follow;
 mod guards;
@@ -51,6 +52,7 @@ mod zones;
 pub use answer::{Answer, Outcome};
 pub use call_path::add_loading;
 pub(crate) use called::member_port;
+pub use cut_off::after_revocation;
 pub(crate) use follow::is_let_in;
 pub use mesh::MeshState;
 pub(crate) use outside::has_address;
@@ -317,12 +319,14 @@ pub struct CallQuery<'a> {
     pub service: &'a str,
     /// The zones' reports of unreachable zones and lagging proxies. It is empty if they were not asked.
     pub reports: &'a ZoneReports,
+    /// The proxies that were lost, and may still make calls.
+    pub lost: &'a [LostProxy],
     pub now: Timestamp,
 }
 
 /// Traces the call as far as possible. Steps after a failed one are checked too, so that the user sees all problems at once.
 pub fn explain(asked: &CallQuery<'_>) -> Explanation {
-    let state = MeshState::new(asked.catalog, asked.mesh, asked.here, asked.now);
+    let state = MeshState::new(asked.catalog, asked.mesh, asked.here, asked.now).with_lost(asked.lost);
     let mut steps = Vec::new();
     let (caller, finding) = caller::find(&state, asked.caller);
     if caller.is_none() && asked.caller == ursa_traffic::edge::OUTSIDE {
@@ -349,6 +353,12 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
         is_check: false,
     };
     let request = request::Request::parse(asked.service);
+    // The routes and outbounds of a lost proxy are not known. The called side still decides by its present permissions.
+    if state.lost_at(&caller.resource).is_some() {
+        let findings = call.reach(&found.backend, &request).findings;
+        steps.extend(findings.into_iter().filter(|finding| finding.step == Step::Permission));
+        return Explanation { steps, ends: None };
+    }
     let mut trail = match found.is_pod {
         true => call.reach(&found.backend, &request),
         false => routes::follow(&call, &found.backend, &request),

@@ -1,6 +1,7 @@
 //! Makes the MeshTrafficPermissions with which `ursactl allow` and `deny` decide the calls of one caller to one service.
 //!
-//! Invariant: the names of the policies do not depend on the decision, so each of the two commands undoes the other.
+//! Invariant: a denial and a permission never share a policy. So writing a permission again does not lift a denial, and lifting a denial
+//! leaves the permissions as they were.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,21 +13,27 @@ use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
     hash::hashed,
-    kind::{dataplane::Dataplane, mesh_service::is_behind, mesh_traffic_permission::MeshTrafficPermission},
+    kind::{
+        dataplane::Dataplane,
+        mesh_service::is_behind,
+        mesh_traffic_permission::{Access, MeshTrafficPermission, RuleConf},
+    },
     labels::{ENV, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, KUBERNETES, UNIVERSAL, WORKLOAD},
     read::nearest,
 };
 use ursa_policy::{Destination, Parsed, select::has_labels};
 use ursa_state::Role;
 
-pub(crate) use self::service::ServiceName;
+use self::denial::DenialName;
+pub(crate) use self::{denial::ShutOutCallers, service::ServiceName};
 use super::{
     mesh::{MeshState, listed},
-    permission::{MAX_PROXIES, is_about, rules, takes_plain_text},
+    permission::{MAX_PROXIES, is_about, rules},
     targets,
 };
 use crate::evidence;
 
+mod denial;
 mod service;
 
 type Proxy = Parsed<Dataplane>;
@@ -41,9 +48,11 @@ const NO_IDENTITY: &str =
 pub struct Pair {
     /// `[ZONE/]NAME[.NAMESPACE]`, or a SPIFFE ID.
     pub caller: String,
-    /// `[ZONE/]NAME[.NAMESPACE][:PORT]`.
+    /// `[ZONE/]NAME[.NAMESPACE][:PORT]`. In a denial, an empty text means all services.
     pub service: String,
     pub denies: bool,
+    /// With `denies`: whether the denial is lifted, and not written.
+    pub lifts: bool,
     /// Whether a caller without a proxy is accepted.
     pub not_running: bool,
 }
@@ -58,11 +67,17 @@ pub struct PairPermissions {
     pub same_identity: BTreeSet<String>,
     /// Other MeshTrafficPermissions that deny the caller. They win over an `allow`.
     pub denied_by: BTreeSet<String>,
+    /// The stored policies of the denial for this caller and service. Deleting them lifts it.
+    pub denial: BTreeSet<String>,
+    /// Whether the permissions allow only some of these calls once the denial is lifted, so that `items` would allow more than before.
+    pub widens: bool,
+    /// The caller and the service with their namespaces, as arguments of the command.
+    pub full_names: String,
     pub warnings: BTreeSet<String>,
 }
 
 /// The proxies that one policy selects.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Selection {
     labels: Labels,
     /// The inbound, or `None` for all.
@@ -110,7 +125,8 @@ fn guess(name: &str, known: &BTreeSet<String>, advice: &str) -> String {
 /// Returns the zone that the user has named, or else all zones.
 fn zones(state: &MeshState<'_>, named: Option<&str>) -> Result<BTreeSet<String>, String> {
     let stored = state.catalog.list(Kind::Zone);
-    let of_proxies = state.proxies.iter().map(|proxy| state.zone(&proxy.resource));
+    let proxies = state.proxies.iter().chain(state.lost.iter().map(|(proxy, _)| proxy));
+    let of_proxies = proxies.map(|proxy| state.zone(&proxy.resource));
     let all: BTreeSet<String> = stored.iter().map(|zone| zone.name()).chain(of_proxies).map(str::to_owned).collect();
     match named {
         None => Ok(all),
@@ -120,6 +136,19 @@ fn zones(state: &MeshState<'_>, named: Option<&str>) -> Result<BTreeSet<String>,
             guess(zone, &all, "`ursactl zones` lists them")
         )),
     }
+}
+
+/// Returns the stored MeshTrafficPermission with this name.
+fn stored(state: &MeshState<'_>, name: &str) -> Option<MeshTrafficPermission> {
+    let key = ResourceKey::new(Kind::MeshTrafficPermission, state.mesh, name).ok()?;
+    state.catalog.get(&key)?.spec().ok()
+}
+
+/// Returns a name of at most 63 characters that begins with `title`. It ends in a hash of `parts`, because the title can be ambiguous.
+fn readable_name(title: &str, parts: &Value) -> String {
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let readable: String = title.chars().map(plain).take(45).collect();
+    hashed("", readable.trim_matches('-'), &[&parts.to_string()])
 }
 
 /// Returns the proxy that a workload of machines, or `SERVICEACCOUNT.NAMESPACE`, will have.
@@ -148,39 +177,10 @@ impl Pair {
             return Err(format!("a name has at most {MAX_TEXT} characters"));
         }
         let mut found = PairPermissions::default();
-        let (caller, ids) = self.identities(state, &mut found)?;
-        let name = ServiceName::read(state, &self.service)?;
-        let selections = name.selections(state, &mut found.warnings, &|service, proxies| {
-            targets::labels_of(service, proxies.iter().map(|proxy| &*proxy.resource))
-        });
-        if selections.is_empty() {
-            return Err(self.unserved());
-        }
-        let service = &name.full;
-        // Releases before 0.7 copied the selector. Their policies must change with the decision too.
-        let earlier = name.selections(state, &mut BTreeSet::new(), &|service, _| targets::selector_of(service));
-        let is_stored = |one: &&Selection| {
-            let key = ResourceKey::new(Kind::MeshTrafficPermission, state.mesh, &one.policy_name(&caller, service));
-            key.is_ok_and(|key| state.catalog.get(&key).is_some())
-        };
-        let all = selections.iter().chain(earlier.iter().filter(is_stored));
-        let named: BTreeMap<String, &Selection> = all.map(|one| (one.policy_name(&caller, service), one)).collect();
-        for (name, selection) in &named {
-            let selected = state.proxies.iter().filter(|proxy| has_labels(&proxy.resource, &selection.labels));
-            for proxy in selected.take(MAX_PROXIES) {
-                if state.spiffe_ids(proxy, state.zone(&proxy.resource)).is_empty() {
-                    return Err(format!("{service} {NO_IDENTITY}"));
-                }
-                if !self.denies {
-                    let denying = selection.denying(state, proxy, &ids).into_iter();
-                    found.denied_by.extend(denying.filter(|policy| !named.contains_key(policy)));
-                } else if takes_plain_text(state, proxy) {
-                    found.warnings.insert(format!(
-                        "{service} still accepts every caller without a sidecar, because its MeshTLS is Permissive"
-                    ));
-                }
-            }
-            found.items.push(self.policy(state, name, selection, &ids));
+        match self.denies {
+            true if self.lifts => self.lift(state, &mut found)?,
+            true => self.deny(state, &mut found)?,
+            false => self.allow(state, &mut found)?,
         }
         if state.catalog.role == Role::Zone {
             found
@@ -190,6 +190,47 @@ impl Pair {
         Ok(found)
     }
 
+    /// Returns the service's name, and the proxies that take its calls.
+    fn selections<'s>(
+        &'s self,
+        state: &MeshState<'_>,
+        warnings: &mut BTreeSet<String>,
+    ) -> Result<(ServiceName<'s>, BTreeSet<Selection>), String> {
+        let name = ServiceName::read(state, &self.service)?;
+        let selections = name.selections(state, warnings, &|service, proxies| {
+            targets::labels_of(service, proxies.iter().map(|proxy| &*proxy.resource))
+        });
+        if selections.is_empty() {
+            return Err(self.unserved());
+        }
+        let lacks_identity = |proxy: &Arc<Proxy>| state.spiffe_ids(proxy, state.zone(&proxy.resource)).is_empty();
+        match selections.iter().any(|one| one.proxies(state).any(lacks_identity)) {
+            true => Err(format!("{} {NO_IDENTITY}", name.full)),
+            false => Ok((name, selections)),
+        }
+    }
+
+    fn allow(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(), String> {
+        let (caller, ids) = self.identities(state, found)?;
+        let (name, selections) = self.selections(state, &mut found.warnings)?;
+        let service = &name.full;
+        // Releases before 0.7 copied the selector, and stored a denial under the name of the permission. That one is replaced too.
+        let earlier = name.earlier_selections(state);
+        let is_stored = |one: &&Selection| stored(state, &one.policy_name(&caller, service)).is_some();
+        let all = selections.iter().chain(earlier.iter().filter(is_stored));
+        let named: BTreeMap<String, &Selection> = all.map(|one| (one.policy_name(&caller, service), one)).collect();
+        for (name, selection) in &named {
+            let denying = selection.denying(state, &ids).into_iter();
+            found.denied_by.extend(denying.filter(|policy| !named.contains_key(policy)));
+            found.items.push(self.policy(state, name, selection, &ids));
+        }
+        let denial = DenialName::new(&caller, &name.to_string());
+        found.denial = denial.stored(state);
+        found.widens = !found.denial.is_empty() && denial::is_partly_allowed(state, &selections, &ids);
+        found.full_names = denial.arguments;
+        Ok(())
+    }
+
     /// Returns the caller's full name and its SPIFFE IDs. A denial also has the IDs of the zones in which the caller does not run now.
     fn identities(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(String, BTreeSet<String>), String> {
         if self.caller.starts_with("spiffe://") {
@@ -197,10 +238,13 @@ impl Pair {
         }
         let (zone, name) = split_zone(&self.caller);
         let zones = zones(state, zone)?;
+        // A lost proxy may still call, so a denial must find it.
+        let lost = state.lost.iter().map(|(proxy, _)| proxy).filter(|_| self.denies);
         let proxies = || {
             state
                 .proxies
                 .iter()
+                .chain(lost.clone())
                 .map(|proxy| &**proxy)
                 .filter(|proxy| zones.contains(state.zone(&proxy.resource)))
         };
@@ -267,21 +311,23 @@ impl Pair {
     fn policy(&self, state: &MeshState<'_>, name: &str, selection: &Selection, ids: &BTreeSet<String>) -> Value {
         // Keep the stored IDs of other trust domains: the caller may have no proxy in a zone just now.
         let domain = |id: &str| id.split('/').nth(2).map(str::to_owned);
-        let key = ResourceKey::new(Kind::MeshTrafficPermission, state.mesh, name).ok();
-        let stored = key.and_then(|key| state.catalog.get(&key)?.spec::<MeshTrafficPermission>().ok());
-        let rules = stored.into_iter().flat_map(|stored| stored.rules);
+        let rules = stored(state, name).into_iter().flat_map(|stored| stored.rules);
         let entries = rules.flat_map(|rule| if self.denies { rule.default.deny } else { rule.default.allow });
         let entries = entries.filter(|entry| !entry.names_requests());
+        // A denial keeps all its IDs: a certificate of the caller's earlier ServiceAccount is still valid.
         let kept = entries
             .filter_map(|entry| Some(entry.spiffe_id?.value))
-            .filter(|old| ids.iter().all(|id| domain(id) != domain(old)));
+            .filter(|old| self.denies || ids.iter().all(|id| domain(id) != domain(old)));
         let all: BTreeSet<String> = kept.chain(ids.iter().cloned()).collect();
         let exact = |value: &str| json!({"type": "Exact", "value": value});
         let entry = |id: &String| match &selection.sni {
             Some(sni) => json!({"spiffeID": exact(id), "sni": exact(sni)}),
             None => json!({"spiffeID": exact(id)}),
         };
-        let mut target = json!({"kind": "Dataplane", "labels": selection.labels});
+        let mut target = match selection.labels.is_empty() && self.service.is_empty() {
+            true => json!({"kind": "Mesh"}),
+            false => json!({"kind": "Dataplane", "labels": selection.labels}),
+        };
         if let Some(section) = &selection.section {
             target["sectionName"] = json!(section);
         }
@@ -294,34 +340,43 @@ impl Pair {
 }
 
 impl Selection {
-    /// Returns a readable name of at most 63 characters. It ends in a hash, because the readable part can be ambiguous.
+    /// Returns the name of the permission for this selection.
     fn policy_name(&self, caller: &str, service: &str) -> String {
-        let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-        let readable: String = format!("{caller}-to-{service}").chars().map(plain).take(45).collect();
-        hashed(
-            "",
-            readable.trim_matches('-'),
-            &[&json!([caller, service, self.labels, self.section]).to_string()],
+        readable_name(
+            &format!("{caller}-to-{service}"),
+            &json!([caller, service, self.labels, self.section]),
         )
     }
 
-    /// Returns the names of the policies by which a proxy denies all calls of one of the `ids`.
-    fn denying(&self, state: &MeshState<'_>, proxy: &Proxy, ids: &BTreeSet<String>) -> Vec<String> {
-        let (matched, sni) = (state.matched(proxy), self.sni.as_deref().unwrap_or_default());
-        let sections = matched
-            .inbound
-            .keys()
-            .filter(|section| self.section.as_ref().is_none_or(|own| own == *section));
-        let mut names = Vec::new();
-        for (policy, conf) in sections.flat_map(|section| rules(&matched, section)) {
-            if conf
-                .deny
-                .iter()
-                .any(|entry| !entry.names_requests() && ids.iter().any(|id| is_about(entry, id, sni)))
-            {
-                names.push(policy.clone());
-            }
+    /// Yields the first of the selected proxies.
+    fn proxies<'s>(&'s self, state: &'s MeshState<'_>) -> impl Iterator<Item = &'s Arc<Proxy>> {
+        let selected = state.proxies.iter().filter(|proxy| has_labels(&proxy.resource, &self.labels));
+        selected.take(MAX_PROXIES)
+    }
+
+    /// Returns the rules of each selected inbound, with the names of their policies.
+    fn rules_by_inbound(&self, state: &MeshState<'_>) -> Vec<Vec<(String, RuleConf)>> {
+        let mut all = Vec::new();
+        for proxy in self.proxies(state) {
+            let matched = state.matched(proxy);
+            let sections = matched
+                .inbound
+                .keys()
+                .filter(|section| self.section.as_ref().is_none_or(|own| own == *section));
+            all.extend(sections.map(|section| rules(&matched, section).map(|(policy, conf)| (policy.clone(), conf)).collect()));
         }
-        names
+        all
+    }
+
+    /// Whether an entry of a permission is about one of the `ids` here.
+    fn is_about(&self, entry: &Access, ids: &BTreeSet<String>) -> bool {
+        ids.iter().any(|id| is_about(entry, id, self.sni.as_deref().unwrap_or_default()))
+    }
+
+    /// Returns the names of the policies by which a selected proxy denies all calls of one of the `ids`.
+    fn denying(&self, state: &MeshState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
+        let denies = |conf: &RuleConf| conf.deny.iter().any(|entry| !entry.names_requests() && self.is_about(entry, ids));
+        let rules = self.rules_by_inbound(state).into_iter().flatten();
+        rules.filter(|(_, conf)| denies(conf)).map(|(policy, _)| policy).collect()
     }
 }

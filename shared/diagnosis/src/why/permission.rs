@@ -5,11 +5,10 @@ use serde_json::json;
 use ursa_model::{
     Kind,
     kind::{
-        caller::SpiffeIdMatchType,
         dataplane::Dataplane,
         mesh_service::is_behind,
         mesh_tls::{self, Mode},
-        mesh_traffic_permission::{Access, RequestPath, RuleConf},
+        mesh_traffic_permission::{Access, DENIAL, RequestPath, RuleConf},
     },
     labels::WORKLOAD,
 };
@@ -183,7 +182,15 @@ fn refused(
                 "MeshTrafficPermission {policy} denies {}{at}",
                 if id.is_empty() { caller_name } else { id }
             ),
-            format!("Take it out of `deny`: `ursactl edit meshtrafficpermission {policy}`"),
+            match state
+                .catalog
+                .list_in(Kind::MeshTrafficPermission, state.mesh)
+                .iter()
+                .any(|one| one.name() == policy && one.label(DENIAL).is_some())
+            {
+                true => format!("`ursactl deny` has written it. To lift the denial, run `ursactl delete meshtrafficpermission {policy}`"),
+                false => format!("Take it out of `deny`: `ursactl edit meshtrafficpermission {policy}`"),
+            },
         ),
         Decision::Unproven => failed(
             format!("{name} takes only callers with a certificate, and {caller_name} has none"),
@@ -326,10 +333,7 @@ fn evaluate(matched: &Matched, section: &str, call: Call<'_>, deciders: Vec<Stri
 
 /// Whether an entry of an allow or deny list matches some requests of this caller.
 pub(crate) fn is_about(matching: &Access, id: &str, sni: &str) -> bool {
-    let is_caller = matching.spiffe_id.as_ref().is_none_or(|wanted| match wanted.kind {
-        SpiffeIdMatchType::Exact => id == wanted.value,
-        SpiffeIdMatchType::Prefix => id.starts_with(&wanted.value),
-    });
+    let is_caller = matching.spiffe_id.as_ref().is_none_or(|wanted| wanted.matches(id));
     !matching.is_empty() && is_caller && matching.sni.as_ref().is_none_or(|wanted| wanted.value == sni)
 }
 

@@ -7,6 +7,7 @@ use ursa_state::{Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role
 use super::{CallQuery, Explanation, Finding, Step, Verdict, ZoneReports, explain};
 
 mod cluster;
+mod denial;
 mod evidence;
 mod following;
 mod pages;
@@ -23,6 +24,7 @@ pub(crate) struct Mesh {
     observed: Observed,
     requests: u128,
     reports: ZoneReports,
+    lost: Vec<crate::LostProxy>,
 }
 
 pub(crate) fn labels(zone: &str, more: &[(&str, &str)]) -> Labels {
@@ -54,6 +56,7 @@ impl Mesh {
             observed: Observed::default(),
             requests: 0,
             reports: ZoneReports::default(),
+            lost: Vec::new(),
         };
         let identity = json!({"selector": {"dataplane": {"matchLabels": {}}},
             "provider": {"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}}});
@@ -167,6 +170,7 @@ impl Mesh {
             caller,
             service,
             reports: &self.reports,
+            lost: &self.lost,
             now: NOW,
         })
     }

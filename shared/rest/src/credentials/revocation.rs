@@ -2,15 +2,19 @@
 //!
 //! Invariant: a change that ends the stored token of the first administrator replaces that token in the same revision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use std::{fmt, time::Duration};
 
 use time::OffsetDateTime;
 use ursa_api::tokens::{KeyRotation, Revocation, RotationStep, TokenChange, TokenInfo, TokenKind, TokenState};
 use ursa_backend::{bootstrap, defaults, keys, revocations};
-use ursa_diagnosis::{check::tokens::describe, listed};
-use ursa_model::{Kind, Origin, ResourceKey};
+use ursa_diagnosis::{
+    check::tokens::describe,
+    listed,
+    why::{self, MeshState},
+};
+use ursa_model::{Kind, Origin, ResourceKey, Timestamp};
 use ursa_pki::token::{self, KeyMark, Revocations, SigningKey, UserClaims, VerifyingKey, stored::Purpose};
 use ursa_runtime::error::Chain;
 use ursa_state::{Applied, Catalog, Op, records::StoredRecord};
@@ -22,7 +26,10 @@ use crate::access::auth::bearer;
 use crate::base::{Answer, Error, ok};
 use crate::routing::{Call, Input, Route};
 use crate::writing::{Write, WriteId, commit_with};
-use crate::{reading::wait, routes};
+use crate::{
+    reading::{lost, wait},
+    routes,
+};
 
 const INVALID: &str = "Invalid request";
 
@@ -193,6 +200,25 @@ fn find(call: &Call, all: &[TokenInfo], Revocation { id, kind, mesh, force, .. }
     }
 }
 
+/// Returns the warning that proxies go on calling after their tokens have ended. `holders` has names of proxies and of workloads.
+async fn remaining_calls(call: &Call, mesh: &str, holders: BTreeSet<String>) -> Result<String, Error> {
+    let lost = lost::find(&*call.api().backend, &call.catalog, mesh).await.unwrap_or_default();
+    let (catalog, mesh, here) = (
+        call.catalog.clone(),
+        mesh.to_owned(),
+        call.api().site.zone_name().map(str::to_owned),
+    );
+    let warning = tokio::task::spawn_blocking(move || {
+        let state = MeshState::new(&catalog, &mesh, here.as_deref(), Timestamp::now()).with_lost(&lost);
+        why::after_revocation(&state, |proxy| {
+            [proxy.name(), proxy.display_name(), proxy.workload()]
+                .iter()
+                .any(|name| !name.is_empty() && holders.contains(*name))
+        })
+    });
+    warning.await.map_err(failed)
+}
+
 async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
     let (request, write) = body.write_request(&call, None, " with the field id").await?;
     let (force, with_issued) = (request.force, request.with_issued);
@@ -253,6 +279,17 @@ async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
         change
             .warnings
             .push("other zones still accept the token: revoke it at the global control plane too".to_owned());
+    }
+    let meshes = BTreeSet::from_iter(
+        ended
+            .iter()
+            .filter(|one| one.kind == TokenKind::Dataplane)
+            .map(|one| one.mesh.as_str()),
+    );
+    for mesh in meshes {
+        let tokens = ended.iter().filter(|one| one.kind == TokenKind::Dataplane && one.mesh == mesh);
+        let holders = tokens.flat_map(|one| one.used_by.names.iter().chain([&one.holder])).cloned();
+        change.warnings.push(remaining_calls(&call, mesh, holders.collect()).await?);
     }
     let mut ops = add_to_lists(&call, &ended)?;
     if administrator(&call).is_some_and(|stored| ends_user(&stored.id)) {
@@ -371,6 +408,9 @@ async fn rotate(call: Call, body: Input<KeyRotation>) -> Answer<TokenChange> {
     } else {
         change.done += " The old keys are removed, and their tokens are refused.";
         ops.extend(old.into_iter().map(|(_, key)| Op::delete(key)));
+    }
+    if *kind == TokenKind::Dataplane && *step == RotationStep::RevokeOld {
+        change.warnings.push(remaining_calls(&call, mesh, BTreeSet::new()).await?);
     }
     zone_keys::complete(&call, &request, &mut ops, &mut change);
     if *kind == TokenKind::User && *step != RotationStep::Begin {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join, join3};
 use ursa_diagnosis::{
-    Assessment, call_results,
+    Assessment, LostProxy, call_results,
     why::{
         self, CallEndpoints, CallQuery, Explanation, Finding, ZoneReports,
         counters::{Reading, refusals},
@@ -21,9 +21,15 @@ use ursa_traffic::{Counts, Query};
 
 use super::evidence::{ask_traffic, gather, growth, judge, statistics};
 use crate::base::{Answer, Error, ok};
-use crate::reading::in_effect::{self, Changes};
+use crate::reading::{
+    in_effect::{self, Changes},
+    lost,
+};
 use crate::routes;
 use crate::routing::{Call, Route};
+
+const NOT_RUNNING: &str = "Accept a caller that has no proxy now";
+const LIFT: &str = "Name the stored policies of the denial, and make none";
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { [tag: "Inspect"]
@@ -32,15 +38,28 @@ pub(super) fn routes() -> Vec<Route> {
             query: [flag("statistics", "`false`: omit the calls of the last minute, and Envoy's counters")];
         /// The policies that would allow or deny the calls of one caller to one service
         GET "/meshes/{mesh}/_permission/{caller}/{service}" => permission, Reader,
-            query: [flag("deny", "Deny the calls"), flag("notRunning", "Accept a caller that has no proxy now")];
+            query: [flag("deny", "Deny the calls"), flag("notRunning", NOT_RUNNING), flag("lift", LIFT)];
+        /// The policy that would deny all calls of one caller
+        GET "/meshes/{mesh}/_permission/{caller}" => denial, Reader, query: [flag("notRunning", NOT_RUNNING), flag("lift", LIFT)];
     }
 }
 
 async fn permission(call: Call) -> Answer<PairPermissions> {
+    let denies = call.query.flag("deny")?;
+    decide(&call, call.param("service"), denies).await
+}
+
+async fn denial(call: Call) -> Answer<PairPermissions> {
+    decide(&call, "", true).await
+}
+
+async fn decide(call: &Call, service: &str, denies: bool) -> Answer<PairPermissions> {
+    let lifts = call.query.flag("lift")?;
     let pair = Pair {
         caller: call.param("caller").to_owned(),
-        service: call.param("service").to_owned(),
-        denies: call.query.flag("deny")?,
+        service: service.to_owned(),
+        denies: denies || lifts,
+        lifts,
         not_running: call.query.flag("notRunning")?,
     };
     let (catalog, mesh, here) = (
@@ -48,9 +67,17 @@ async fn permission(call: Call) -> Answer<PairPermissions> {
         call.mesh()?.to_owned(),
         call.api().site.zone_name().map(str::to_owned),
     );
-    let found =
-        judge(move || ursa_diagnosis::suggest::for_pair(&pair, &why::MeshState::new(&catalog, &mesh, here.as_deref(), Timestamp::now())));
+    let lost = lost_callers(call, &mesh).await;
+    let found = judge(move || {
+        let state = why::MeshState::new(&catalog, &mesh, here.as_deref(), Timestamp::now()).with_lost(&lost);
+        ursa_diagnosis::suggest::for_pair(&pair, &state)
+    });
     ok(&found.await?.map_err(Error::bad_request)?)
+}
+
+/// Returns the lost proxies. If the events cannot be read, a lost caller is refused as unknown, and every other caller still works.
+async fn lost_callers(call: &Call, mesh: &str) -> Vec<LostProxy> {
+    lost::find(&*call.api().backend, &call.catalog, mesh).await.unwrap_or_default()
 }
 
 async fn get(call: Call) -> Answer<why::Answer> {
@@ -120,6 +147,7 @@ async fn with_zone_copies(call: &Call, mut explanation: Explanation) -> Result<E
 async fn explain(call: &Call, reports: ZoneReports) -> Result<Explanation, Error> {
     let (catalog, here) = (call.catalog.clone(), call.api().site.zone_name().map(str::to_owned));
     let [mesh, caller, service] = [call.mesh()?, call.param("caller"), call.param("service")].map(str::to_owned);
+    let lost = lost_callers(call, &mesh).await;
     let explanation = judge(move || {
         why::explain(&CallQuery {
             catalog: &catalog,
@@ -128,6 +156,7 @@ async fn explain(call: &Call, reports: ZoneReports) -> Result<Explanation, Error
             caller: &caller,
             service: &service,
             reports: &reports,
+            lost: &lost,
             now: Timestamp::now(),
         })
     });

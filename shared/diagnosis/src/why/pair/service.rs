@@ -1,6 +1,6 @@
 //! Reads the name of the service in `ursactl allow` and `deny`, and finds the proxies that take its calls.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use ursa_model::{
     Labels,
@@ -22,6 +22,14 @@ pub(crate) struct ServiceName<'a> {
     /// The name with its namespace.
     pub(super) full: String,
     port: Option<&'a str>,
+}
+
+impl fmt::Display for ServiceName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let zone = self.zone.map(|zone| format!("{zone}/")).unwrap_or_default();
+        let port = self.port.map(|port| format!(":{port}")).unwrap_or_default();
+        write!(f, "{zone}{}{port}", self.full)
+    }
 }
 
 fn proxies_of<'a>(state: &'a MeshState<'_>, service: &Parsed<MeshService>) -> Vec<&'a Proxy> {
@@ -68,6 +76,11 @@ impl<'a> ServiceName<'a> {
     pub(crate) fn services<'s>(&self, state: &'s MeshState<'_>) -> impl Iterator<Item = &'s Parsed<MeshService>> {
         let members = self.destinations(state).flat_map(Destination::members).map(Arc::as_ref);
         members.filter(move |one| self.is_in_zone(state, one))
+    }
+
+    /// Returns what releases before 0.7 have selected for the service.
+    pub(super) fn earlier_selections(&self, state: &MeshState<'_>) -> BTreeSet<Selection> {
+        self.selections(state, &mut BTreeSet::new(), &|service, _| targets::selector_of(service))
     }
 
     /// Returns the proxies that take the service's calls, also by way of its routes.

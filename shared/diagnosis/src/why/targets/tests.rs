@@ -76,7 +76,7 @@ fn decide(mesh: &Mesh, command: &str) -> Result<PairPermissions, String> {
         caller: words[1].into(),
         service: words[2].into(),
         denies: words[0] == "deny",
-        not_running: false,
+        ..Pair::default()
     };
     for_pair(&pair, &MeshState::new(&mesh.catalog(), "default", None, NOW))
 }
@@ -127,7 +127,9 @@ fn allow_lifts_a_denial_of_an_earlier_release() {
     let mut mesh = Mesh::new();
     pod(&mesh, "pay", &[("app", "pay")]);
     service(&mut mesh, "pay", "pay", &[]);
-    let denial = decide(&mesh, "deny frontend pay").unwrap().items.remove(0);
+    // That release stored a denial under the name of the permission.
+    let permission = decide(&mesh, "allow frontend pay").unwrap().items.remove(0);
+    let denial: Value = serde_json::from_str(&permission.to_string().replace("\"allow\"", "\"deny\"")).unwrap();
     store(&mut mesh, &denial);
     deploy(&mut mesh, "pay", &[]);
     let found = decide(&mesh, "allow frontend pay").unwrap();

@@ -8,21 +8,28 @@ use crate::why::{
     pair::{Pair, PairPermissions},
 };
 
-/// Stores the permissions of a command such as `allow frontend backend`.
-fn run(mesh: &mut Mesh, command: &str) -> Result<PairPermissions, String> {
-    let words: Vec<&str> = command.split(' ').collect();
+/// Changes the permissions as a command such as `allow frontend backend` does.
+pub(super) fn run(mesh: &mut Mesh, command: &str) -> Result<PairPermissions, String> {
+    let words = Vec::from_iter(command.split(' ').filter(|word| !word.starts_with("--")));
     let pair = Pair {
         caller: words[1].into(),
-        service: words[2].into(),
+        service: words.get(2).copied().unwrap_or_default().into(),
         denies: words[0] == "deny",
-        not_running: words.len() > 3,
+        lifts: command.contains("--lift"),
+        not_running: command.contains("--not-running"),
     };
-    let found = pair.permissions(&MeshState::new(&mesh.catalog(), "default", None, NOW))?;
-    for policy in &found.items {
-        let spec = Kind::MeshTrafficPermission.written(&policy["spec"]).unwrap().spec;
-        mesh.store(Kind::MeshTrafficPermission, policy["name"].as_str().unwrap(), Labels::new(), spec);
+    let found = pair.permissions(&MeshState::new(&mesh.catalog(), "default", None, NOW).with_lost(&mesh.lost))?;
+    for name in &found.denial {
+        mesh.delete(Kind::MeshTrafficPermission, name);
     }
+    found.items.iter().filter(|_| !found.widens).for_each(|policy| apply(mesh, policy));
     Ok(found)
+}
+
+pub(super) fn apply(mesh: &mut Mesh, policy: &Value) {
+    let spec = Kind::MeshTrafficPermission.written(&policy["spec"]).unwrap().spec;
+    let labels = serde_json::from_value(policy["labels"].clone()).unwrap_or_default();
+    mesh.store(Kind::MeshTrafficPermission, policy["name"].as_str().unwrap(), labels, spec);
 }
 
 /// Returns the SPIFFE IDs in the first policy of a command, without what they all share.
@@ -35,7 +42,7 @@ fn ids(mesh: &mut Mesh, command: &str) -> Vec<String> {
 }
 
 /// Adds a Service of zone west for one of the two ports of its Pod, which has the ServiceAccount `default`.
-fn deploy(mesh: &mut Mesh, name: &str, namespace: &str) {
+pub(super) fn deploy(mesh: &mut Mesh, name: &str, namespace: &str) {
     let shared = [
         ("k8s.kuma.io/namespace", namespace),
         ("kuma.io/env", "kubernetes"),
@@ -69,7 +76,8 @@ fn allow_and_deny_undo_each_other_in_all_zones_or_in_one() {
         ("allow east/frontend backend", [false, false], 1),
         ("allow frontend backend", [true, true], 0),
     ] {
-        assert_eq!(run(&mut mesh, command).unwrap().denied_by.len(), denials, "{command}");
+        let found = run(&mut mesh, command).unwrap();
+        assert_eq!(found.denied_by.difference(&found.denial).count(), denials, "{command}");
         let calls = ["backend-east", "backend-west"].map(|service| mesh.why("frontend", service).answer().works);
         assert_eq!(calls, works, "{command}");
     }

@@ -1,0 +1,106 @@
+//! `ursactl deny`: writes or lifts the denial of one caller, at one service or in the whole mesh. The control plane resolves the names.
+use std::collections::BTreeSet;
+
+use clap::Args;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Error, Result};
+use ursa_diagnosis::listed;
+
+use super::pair::{self, PairChange, PairFlags};
+use crate::terminal::{line, note, print_step, warn};
+use crate::wait::Until;
+
+#[derive(Args, Clone, Debug)]
+pub struct Deny {
+    /// A workload, a service or a SPIFFE ID: `store`, `store.shop` with its namespace, `east/store` in one zone
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    caller: String,
+    /// The service: `orders`, `orders.shop`, `west/orders`, or `orders:8080` for one port [default: all services]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    service: Option<String>,
+    /// Deny the caller even if that cuts off other workloads with the same identity
+    #[arg(long)]
+    force: bool,
+    /// Delete the denial that the command has written without this flag. The caller gets its earlier permissions back
+    #[arg(long, conflicts_with = "force")]
+    lift: bool,
+    #[command(flatten)]
+    pub flags: PairFlags,
+}
+
+impl Deny {
+    pub fn run(&self) -> Result<()> {
+        let (mut client, mesh) = self.flags.place.open()?;
+        let names = Vec::from_iter([Some(self.caller.as_str()), self.service.as_deref()].into_iter().flatten());
+        match self.lift {
+            true => self.lift(&mut client, &mesh, &names),
+            false => self.write(&mut client, &mesh, &names),
+        }
+    }
+
+    fn write(&self, client: &mut Client, mesh: &str, names: &[&str]) -> Result<()> {
+        let Self { caller, flags, .. } = self;
+        let deny = if self.service.is_some() { "deny=true&" } else { "" };
+        let found = pair::policies(client, mesh, names, &format!("{deny}notRunning={}", flags.not_running))?;
+        found.warnings.iter().for_each(|warning| warn(warning));
+        if let Some(shared) = pair::shared_identity(&found, caller) {
+            if !self.force && !flags.dry_run {
+                return Err(Error::failed(format!("{shared}, or pass --force. Nothing was changed")));
+            }
+            warn(&shared);
+        }
+        let is_earlier_release = found.full_names.is_empty();
+        if is_earlier_release {
+            warn(
+                "this control plane is of an earlier version: its denial replaces the permission, covers only present zones, and ends no HTTP stream",
+            );
+        }
+        if flags.dry_run {
+            return pair::print_policies(&found.items);
+        }
+        let change = PairChange {
+            mesh,
+            put: &found.items,
+            lifted: &BTreeSet::new(),
+        };
+        let service = self.service.as_deref().unwrap_or("all services");
+        let written = change.write(client, &format!("denies the calls of {caller} to {service}"))?;
+        if !is_earlier_release {
+            let mesh = flags.place.mesh.as_ref().map(|mesh| format!(" --mesh {mesh}")).unwrap_or_default();
+            note(&line(&format!(
+                "To lift the denial, run `ursactl deny {} --lift{mesh}`.",
+                found.full_names
+            )));
+        }
+        change.wait(client, &written, flags, Until::All)
+    }
+
+    fn lift(&self, client: &mut Client, mesh: &str, names: &[&str]) -> Result<()> {
+        let found = pair::policies(client, mesh, names, "lift=true")?;
+        if found.denial.is_empty() {
+            return Err(Error::failed(
+                "this control plane is of an earlier version: lift the denial with `ursactl allow`",
+            ));
+        }
+        if !found.denied_by.is_empty() {
+            warn(&format!(
+                "{} stays denied by the MeshTrafficPermission {}",
+                self.caller,
+                listed(&found.denied_by)
+            ));
+        }
+        if self.flags.dry_run {
+            return found
+                .denial
+                .iter()
+                .try_for_each(|name| print_step(&(line(&format!("MeshTrafficPermission {name} would be deleted")) + "\n")));
+        }
+        let change = PairChange {
+            mesh,
+            put: &[],
+            lifted: &found.denial,
+        };
+        let written = change.write(client, "")?;
+        change.wait(client, &written, &self.flags, Until::Proxies)
+    }
+}

@@ -1,0 +1,102 @@
+//! The steps that `ursactl allow` and `deny` share: asking the control plane for the policies of a caller and a service, and writing them.
+use std::collections::BTreeSet;
+
+use clap::Args;
+use hyper::Method;
+use serde_json::{Value, json};
+use ursa_api::writes::ChangesetResult;
+use ursa_ctl_client::client::{Answer, Client, typed};
+use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_diagnosis::{listed, why::pair::PairPermissions};
+use ursa_model::Kind;
+
+use crate::access::InMesh;
+use crate::kinds::part;
+use crate::resource::{meta, yaml};
+use crate::terminal::{line, print_data, print_step};
+use crate::wait::{Scope, Until, Wait};
+
+/// The flags of `allow` and `deny`.
+#[derive(Args, Clone, Debug)]
+pub struct PairFlags {
+    /// Include the zones in which the caller does not run now. Name a Pod that runs nowhere as SERVICEACCOUNT.NAMESPACE
+    #[arg(long)]
+    pub not_running: bool,
+    /// Only print the policy
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    wait: Wait,
+    #[command(flatten)]
+    pub place: InMesh,
+}
+
+/// Asks the control plane for the policies of a caller. `names` has the caller, and the service unless all are meant.
+pub(crate) fn policies(client: &mut Client, mesh: &str, names: &[&str], query: &str) -> Result<PairPermissions> {
+    let of_mesh = format!("/meshes/{}", part(mesh));
+    let names = Vec::from_iter(names.iter().map(|name| part(name))).join("/");
+    let answer = client
+        .find(&format!("{of_mesh}/_permission/{names}?{query}"))
+        .map_err(|error| Error::new(error.exit(), error.to_string().trim_start_matches("bad request: ")));
+    let Some(answer) = answer? else {
+        return Err(match client.find(&of_mesh)? {
+            Some(_) => Error::failed("this control plane is of an earlier version: upgrade it, or apply a MeshTrafficPermission"),
+            None => Error::new(Exit::NotFound, format!("there is no mesh {mesh}")),
+        });
+    };
+    typed(&answer)
+}
+
+/// Returns the sentence about the other workloads that have the caller's identity, if there are any.
+pub(crate) fn shared_identity(found: &PairPermissions, caller: &str) -> Option<String> {
+    let others = listed(&found.same_identity);
+    (!others.is_empty()).then(|| {
+        format!("this applies to all workloads with the identity of {caller}, so also to {others}. Give a Pod its own ServiceAccount")
+    })
+}
+
+pub(crate) fn print_policies(policies: &[Value]) -> Result<()> {
+    policies
+        .iter()
+        .try_for_each(|policy| print_data(&format!("---\n{}", yaml(policy)?)))
+}
+
+/// One change of the permissions of a mesh.
+pub(crate) struct PairChange<'a> {
+    pub mesh: &'a str,
+    pub put: &'a [Value],
+    /// The names of the MeshTrafficPermissions of a denial, which is lifted.
+    pub lifted: &'a BTreeSet<String>,
+}
+
+impl PairChange<'_> {
+    /// Writes the change in one revision. Prints a line for each policy; `effect` ends the lines of those that are written.
+    pub(crate) fn write(&self, client: &mut Client, effect: &str) -> Result<Answer> {
+        let kind = Kind::MeshTrafficPermission.name();
+        let delete = Value::from_iter(
+            self.lifted
+                .iter()
+                .map(|name| json!({"type": kind, "mesh": self.mesh, "name": name})),
+        );
+        let written = client.call(Method::POST, "/changesets", Some(&json!({"put": self.put, "delete": delete})))?;
+        super::apply::warnings(&written.body);
+        let lifted = self
+            .lifted
+            .iter()
+            .map(|name| format!("{kind} {name} is deleted, which lifts its denial"));
+        let put = self.put.iter().map(meta).map(|one| format!("{} {} {effect}", one.kind, one.name));
+        lifted.chain(put).try_for_each(|done| print_step(&(line(&done) + "\n")))?;
+        Ok(written)
+    }
+
+    /// Waits until the change is in effect. `until` applies unless `--wait` says otherwise.
+    pub(crate) fn wait(&self, client: &mut Client, written: &Answer, flags: &PairFlags, until: Until) -> Result<()> {
+        let wait = Wait {
+            wait: flags.wait.wait.or(Some(until)),
+            ..flags.wait
+        };
+        let is_new = !typed::<ChangesetResult>(&written.body)?.changes.is_empty();
+        let scope = Scope::resources(self.put.iter().map(meta).map(|one| [one.kind, one.mesh, one.name]));
+        wait.after_writes_in(client, usize::from(is_new), written, &scope)
+    }
+}

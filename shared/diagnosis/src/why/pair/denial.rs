@@ -1,0 +1,222 @@
+//! Writes and lifts the denial of one caller, at one service or in the whole mesh.
+//!
+//! The policies of a denial share a value of the label [`DENIAL`], which depends only on the names in the command. So a denial can be
+//! lifted after its caller or its service has changed or gone.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use serde_json::json;
+use ursa_model::{
+    Kind, Resource, Timestamp,
+    kind::{
+        caller::spiffe_path,
+        common::TargetKind,
+        mesh_traffic_permission::{Access, DENIAL, DENY_IN_ALL_ZONES, RuleConf},
+    },
+    labels::ORIGIN,
+};
+use ursa_policy::{Parsed, Policy};
+use ursa_state::{Catalog, Role};
+
+use super::{MeshState, Pair, PairPermissions, Selection, ServiceName, listed, readable_name, split_zone, stored};
+use crate::{
+    evidence,
+    why::permission::{is_about, takes_plain_text},
+};
+
+/// The names of a denial, which follow from the full names of its caller and its service.
+pub(super) struct DenialName {
+    title: String,
+    /// The value of the label [`DENIAL`].
+    label: String,
+    /// The caller and the service, as arguments of `ursactl deny`.
+    pub(super) arguments: String,
+}
+
+impl DenialName {
+    /// Creates the names. An empty `service` means all.
+    pub(super) fn new(caller: &str, service: &str) -> Self {
+        let short = spiffe_path(caller).map_or(caller, |path| path.trim_start_matches('/'));
+        let (title, arguments) = match service {
+            "" => (format!("deny-{short}"), caller.to_owned()),
+            _ => (format!("deny-{short}-to-{service}"), format!("{caller} {service}")),
+        };
+        let label = readable_name(&title, &json!([caller, service]));
+        Self { title, label, arguments }
+    }
+
+    fn policy(&self, selection: &Selection) -> String {
+        readable_name(
+            &self.title,
+            &json!([self.label, selection.labels, selection.section, selection.sni]),
+        )
+    }
+
+    /// Returns the names of the denial's policies that this control plane can delete.
+    pub(super) fn stored(&self, state: &MeshState<'_>) -> BTreeSet<String> {
+        let is_own = |policy: &Resource| (policy.label(ORIGIN) == Some("zone")) == (state.catalog.role == Role::Zone);
+        let all = state.catalog.list_in(Kind::MeshTrafficPermission, state.mesh);
+        let own = all
+            .iter()
+            .filter(|policy| policy.label(DENIAL) == Some(&self.label) && is_own(policy));
+        own.map(|policy| policy.name().to_owned()).collect()
+    }
+}
+
+impl Pair {
+    pub(super) fn deny(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(), String> {
+        let (caller, ids) = self.identities(state, found)?;
+        let (service, selections) = match self.service.is_empty() {
+            true => (String::new(), [Selection::default()].into()),
+            false => self
+                .selections(state, &mut found.warnings)
+                .map(|(name, all)| (name.to_string(), all))?,
+        };
+        let name = DenialName::new(&caller, &service);
+        let is_for_all_zones = !caller.starts_with("spiffe://") && split_zone(&caller).0.is_none();
+        for selection in &selections {
+            let mut policy = self.policy(state, &name.policy(selection), selection, &ids);
+            policy["labels"][DENIAL] = json!(name.label);
+            if is_for_all_zones {
+                policy["labels"][DENY_IN_ALL_ZONES] = json!("true");
+            }
+            found.items.push(policy);
+        }
+        let open: BTreeSet<String> = match service.is_empty() {
+            // One proxy stands for its workload.
+            true => {
+                let mut workloads = BTreeSet::new();
+                let first = state
+                    .proxies
+                    .iter()
+                    .filter(|proxy| workloads.insert(evidence::caller(&proxy.resource)));
+                let open = first.filter(|proxy| takes_plain_text(state, proxy));
+                open.map(|proxy| evidence::caller(&proxy.resource).to_string()).collect()
+            }
+            false => {
+                let mut selected = selections.iter().flat_map(|one| one.proxies(state));
+                selected
+                    .any(|proxy| takes_plain_text(state, proxy))
+                    .then_some(service)
+                    .into_iter()
+                    .collect()
+            }
+        };
+        found.warnings.extend((!open.is_empty()).then(|| {
+            format!(
+                "every caller without a sidecar still gets into {}, because the MeshTLS there is Permissive",
+                listed(&open)
+            )
+        }));
+        found.full_names = name.arguments;
+        Ok(())
+    }
+
+    /// Finds the policies of the denial. A caller or a service that no longer exists must be written with its namespace.
+    pub(super) fn lift(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(), String> {
+        let (caller, ids) = self
+            .identities(state, &mut PairPermissions::default())
+            .unwrap_or_else(|_| (self.caller.clone(), BTreeSet::new()));
+        let service = ServiceName::read(state, &self.service).ok();
+        let name = DenialName::new(&caller, &service.as_ref().map_or(self.service.clone(), ToString::to_string));
+        found.denial = name.stored(state);
+        if let Some(service) = service.as_ref().filter(|_| found.denial.is_empty()) {
+            // Releases before 0.7 stored a denial under the name of the permission.
+            let is_denial =
+                |name: &String| stored(state, name).is_some_and(|policy| policy.rules.iter().all(|rule| is_only_denial(&rule.default)));
+            let earlier = service.earlier_selections(state);
+            found.denial = earlier
+                .iter()
+                .map(|one| one.policy_name(&caller, &service.full))
+                .filter(is_denial)
+                .collect();
+        }
+        found.denied_by = match self.selections(state, &mut BTreeSet::new()) {
+            Ok((_, selections)) => selections.iter().flat_map(|one| one.denying(state, &ids)).collect(),
+            Err(_) => denying_anywhere(state, &ids),
+        };
+        found.denied_by.retain(|policy| !found.denial.contains(policy));
+        if found.denial.is_empty() {
+            let others = match found.denied_by.is_empty() {
+                true => "`ursactl get meshtrafficpermissions` lists the denials".to_owned(),
+                false => format!("the caller is denied by the MeshTrafficPermission {}", listed(&found.denied_by)),
+            };
+            return Err(format!(
+                "there is no denial that `ursactl deny {}` has written here; {others}",
+                name.arguments
+            ));
+        }
+        found.full_names = name.arguments;
+        Ok(())
+    }
+}
+
+fn is_only_denial(conf: &RuleConf) -> bool {
+    conf.allow.is_empty() && conf.allow_with_shadow_deny.is_empty() && conf.external_auth.is_none()
+}
+
+/// Returns the `deny` entries of a permission, as the proxies apply them.
+fn denied(policy: &Arc<Resource>) -> Vec<Access> {
+    let rules = Policy::parse(policy.clone()).into_iter().flat_map(|policy| policy.rules);
+    let confs = rules.filter_map(|rule| serde_json::from_value::<RuleConf>((*rule.conf).clone()).ok());
+    confs.flat_map(|conf| conf.deny).collect()
+}
+
+/// Returns the names of the policies that deny one of the `ids` at any service.
+fn denying_anywhere(state: &MeshState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
+    let names_it = |entry: &Access| {
+        entry
+            .spiffe_id
+            .as_ref()
+            .is_some_and(|denied| ids.iter().any(|id| denied.matches(id)))
+    };
+    let all = state.catalog.list_in(Kind::MeshTrafficPermission, state.mesh);
+    let denying = all.iter().filter(|policy| denied(policy).iter().any(names_it));
+    denying.map(|policy| policy.name().to_owned()).collect()
+}
+
+/// Whether the `allow` lists let a caller make some of the selected calls, but not all.
+pub(super) fn is_partly_allowed(state: &MeshState<'_>, selections: &BTreeSet<Selection>, ids: &BTreeSet<String>) -> bool {
+    let (mut allows_some, mut allows_all) = (false, true);
+    for selection in selections {
+        for rules in selection.rules_by_inbound(state) {
+            let entries = rules
+                .iter()
+                .flat_map(|(_, conf)| conf.allow.iter().chain(&conf.allow_with_shadow_deny));
+            let own = Vec::from_iter(entries.filter(|entry| selection.is_about(entry, ids)));
+            allows_some |= own.iter().any(|entry| entry.names_callers());
+            allows_all &= own.iter().any(|entry| !entry.names_requests());
+        }
+    }
+    allows_some && !allows_all
+}
+
+/// The callers that a change shuts out of the whole mesh.
+pub(crate) struct ShutOutCallers<'a> {
+    state: MeshState<'a>,
+    denied: Vec<Access>,
+}
+
+impl<'a> ShutOutCallers<'a> {
+    /// Returns `None` unless all `changed` resources are denials of `ursactl deny` for one whole mesh.
+    pub(crate) fn of(catalog: &'a Catalog, changed: &[&'a Arc<Resource>]) -> Option<Self> {
+        let mesh = changed.first()?.mesh();
+        let is_for_mesh = |one: &Arc<Resource>| {
+            Policy::parse(one.clone()).is_ok_and(|policy| policy.target.is_some_and(|target| target.kind == TargetKind::Mesh))
+        };
+        let is_denial = |one: &&Arc<Resource>| one.mesh() == mesh && one.label(DENIAL).is_some() && is_for_mesh(one);
+        changed.iter().all(is_denial).then(|| Self {
+            state: MeshState::new(catalog, mesh, None, Timestamp::now()),
+            denied: changed.iter().flat_map(|policy| denied(policy)).collect(),
+        })
+    }
+
+    /// Whether a proxy is one of these callers.
+    pub(crate) fn include(&self, proxy: &Arc<Resource>) -> bool {
+        let parsed = Parsed::parse(proxy.clone()).ok().filter(|_| proxy.mesh() == self.state.mesh);
+        let ids = parsed.map(|parsed| self.state.spiffe_ids(&parsed, self.state.zone(proxy)));
+        ids.iter()
+            .flatten()
+            .any(|id| self.denied.iter().any(|entry| is_about(entry, id, "")))
+    }
+}

@@ -1,0 +1,219 @@
+//! Tests that a denial of `ursactl deny` lasts, that lifting it restores what was before, and what a lost caller can still do.
+
+use std::collections::BTreeSet;
+
+use super::{
+    pair::{apply, deploy, run},
+    *,
+};
+use crate::{
+    LostProxy,
+    unreached::{self, Scope},
+    why::{MeshState, Outcome, after_revocation},
+};
+
+fn works(mesh: &Mesh, caller: &str) -> bool {
+    mesh.why(caller, "backend").answer().works
+}
+
+fn permissions(mesh: &Mesh) -> Vec<(String, Value)> {
+    let all = mesh.catalog().list_in(Kind::MeshTrafficPermission, "default");
+    all.iter()
+        .map(|one| (one.name().to_owned(), Value::clone(&one.spec.value())))
+        .collect()
+}
+
+fn allow_all_zones(mesh: &mut Mesh) {
+    let everybody = json!({"rules": [{"default": {"allow": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]}}]});
+    mesh.store(Kind::MeshTrafficPermission, "everybody", Labels::new(), everybody);
+}
+
+fn start(mesh: &Mesh, zone: &str, workload: &str) {
+    let networking = json!({"address": "192.0.2.3", "transparentProxying": {"redirectPortOutbound": 15001}});
+    mesh.proxy(
+        &format!("{workload}-{zone}"),
+        labels(zone, &[("kuma.io/workload", workload)]),
+        networking,
+    );
+}
+
+/// Returns whether the permission step lets a caller in.
+fn is_let_in(mesh: &Mesh, caller: &str) -> bool {
+    let steps = mesh.why(caller, "backend-east").steps;
+    steps.iter().find(|finding| finding.step == Step::Permission).unwrap().verdict == Verdict::Ok
+}
+
+/// Adds the lost proxy `report-1`, which was lost this many hours ago.
+fn lose_report(mesh: &mut Mesh, hours: u64) {
+    mesh.lost = vec![LostProxy {
+        mesh: "default".into(),
+        name: "report-1".into(),
+        zone: "east".into(),
+        workload: "report".into(),
+        time: Timestamp(NOW.0 - hours * 3_600_000).rfc3339(),
+        ..LostProxy::default()
+    }];
+}
+
+#[test]
+fn denial_survives_a_second_apply_of_the_permission() {
+    let mut mesh = Mesh::new();
+    let in_git = run(&mut mesh, "allow frontend backend").unwrap().items;
+    let denial = run(&mut mesh, "deny frontend backend").unwrap();
+    assert!(denial.items[0]["name"].as_str().unwrap().starts_with("deny-frontend-to-backend-"));
+    in_git.iter().for_each(|policy| apply(&mut mesh, policy));
+    assert!(!works(&mesh, "frontend"));
+}
+
+#[test]
+fn lifting_a_denial_restores_the_earlier_permissions() {
+    for (deny, lift) in [
+        ("deny frontend orders", "deny frontend orders.shop --lift"),
+        ("deny frontend orders", "allow frontend orders"),
+        ("deny frontend", "deny frontend --lift"),
+    ] {
+        let mut mesh = Mesh::new();
+        mesh.delete(Kind::MeshTrafficPermission, "frontend");
+        deploy(&mut mesh, "orders", "shop");
+        run(&mut mesh, "allow frontend orders:80").unwrap();
+        run(&mut mesh, "deny frontend orders:9000").unwrap();
+        let before = permissions(&mesh);
+        run(&mut mesh, deny).unwrap();
+        assert_ne!(permissions(&mesh), before);
+        let lifted = run(&mut mesh, lift).unwrap();
+        assert_eq!(permissions(&mesh), before, "{lift}");
+        assert_eq!(lifted.denied_by.difference(&lifted.denial).count(), 1, "{lift}");
+    }
+}
+
+#[test]
+fn lift_needs_no_caller_or_service_and_refuses_an_unknown_denial() {
+    let mut mesh = Mesh::new();
+    assert_eq!(
+        run(&mut mesh, "deny job backend:http --not-running").unwrap().full_names,
+        "job backend:http"
+    );
+    assert!(
+        run(&mut mesh, "deny job backend --lift")
+            .unwrap_err()
+            .contains("there is no denial")
+    );
+    for service in ["backend-east", "backend-west"] {
+        mesh.delete(Kind::MeshService, service);
+    }
+    assert_eq!(run(&mut mesh, "deny job backend:http --lift").unwrap().denial.len(), 1);
+}
+
+#[test]
+fn denial_of_release_0_6_is_lifted_but_its_permission_is_not() {
+    let mut mesh = Mesh::new();
+    let permission = run(&mut mesh, "allow frontend backend").unwrap().items.remove(0);
+    assert!(run(&mut mesh, "deny frontend backend --lift").is_err());
+    apply(
+        &mut mesh,
+        &serde_json::from_str(&permission.to_string().replace("\"allow\"", "\"deny\"")).unwrap(),
+    );
+    assert!(!works(&mesh, "frontend"));
+    run(&mut mesh, "deny frontend backend --lift").unwrap();
+    assert!(works(&mesh, "frontend"));
+}
+
+#[test]
+fn denial_covers_a_later_zone_unless_it_names_one() {
+    for (command, is_let_in_later) in [
+        ("deny frontend backend", false),
+        ("deny frontend", false),
+        ("deny east/frontend backend", true),
+        (&format!("deny {FRONTEND}"), true),
+    ] {
+        let mut mesh = Mesh::new();
+        allow_all_zones(&mut mesh);
+        run(&mut mesh, command).unwrap();
+        mesh.store(
+            Kind::MeshTrust,
+            "trust-north",
+            labels("north", &[]),
+            json!({"trustDomain": "default.north.mesh.local"}),
+        );
+        start(&mesh, "north", "frontend");
+        start(&mesh, "north", "frontend-2");
+        let callers = ["east/frontend", "north/frontend", "north/frontend-2"];
+        assert_eq!(
+            callers.map(|caller| is_let_in(&mesh, caller)),
+            [false, is_let_in_later, true],
+            "{command}"
+        );
+    }
+}
+
+#[test]
+fn lost_caller_may_call_until_it_is_denied_or_its_certificate_expires() {
+    let mut mesh = Mesh::new();
+    allow_all_zones(&mut mesh);
+    lose_report(&mut mesh, 25);
+    ends(&mesh.why("report", "backend"), Step::Caller, "no valid certificate", "");
+    lose_report(&mut mesh, 1);
+    let answer = mesh.why("report", "backend").answer();
+    let until = Timestamp(NOW.0 + 23 * 3_600_000).rfc3339();
+    assert!(
+        answer.outcome == Outcome::Unknown && answer.headline.contains(&until),
+        "{answer:#?}"
+    );
+    assert!(answer.steps[0].advice.contains("`ursactl deny report`"));
+    assert!(run(&mut mesh, "allow report backend").unwrap_err().contains("no caller"));
+    run(&mut mesh, "deny report").unwrap();
+    ends(
+        &mesh.why("report", "backend"),
+        Step::Permission,
+        "deny-report-",
+        "To lift the denial",
+    );
+    assert!(works(&mesh, "frontend"));
+}
+
+#[test]
+fn disconnected_caller_with_a_valid_certificate_may_still_call() {
+    let mesh = Mesh::new();
+    let mut left = insight();
+    left["subscriptions"][0]["disconnectTime"] = json!(EARLIER);
+    mesh.observe(Kind::DataplaneInsight, "frontend-1", Labels::new(), left);
+    let answer = mesh.why("frontend", "backend").answer();
+    assert!(
+        answer.outcome == Outcome::Unknown && answer.headline.contains("2036-12-01"),
+        "{answer:#?}"
+    );
+}
+
+#[test]
+fn revocation_names_the_expiry_and_the_command_that_stops_the_calls() {
+    let mut mesh = Mesh::new();
+    let warning = |mesh: &Mesh, holder: &str| {
+        after_revocation(&MeshState::new(&mesh.catalog(), "default", None, NOW), |proxy| {
+            proxy.workload() == holder
+        })
+    };
+    let known = warning(&mesh, "frontend");
+    assert!(known.contains("2036-12-01") && known.contains("`ursactl deny frontend`"), "{known}");
+    let (unknown, bound) = (warning(&mesh, "job"), Timestamp(NOW.0 + 24 * 3_600_000 + 60_000).rfc3339());
+    assert!(unknown.contains(&bound) && unknown.contains("--not-running"), "{unknown}");
+    mesh.delete(Kind::MeshIdentity, "identity");
+    assert!(warning(&mesh, "frontend").contains("as long as it runs"));
+}
+
+#[test]
+fn denial_for_the_mesh_waits_for_every_lost_proxy_but_its_caller() {
+    let mut mesh = Mesh::new();
+    lose_report(&mut mesh, 1);
+    let other = LostProxy {
+        name: "db-1".into(),
+        workload: "db".into(),
+        ..mesh.lost[0].clone()
+    };
+    mesh.lost.push(other);
+    let name = run(&mut mesh, "deny report").unwrap().items[0]["name"].as_str().unwrap().to_owned();
+    let answer = serde_json::from_value(json!({"zones": [{"zone": "east"}]})).unwrap();
+    let awaited = |scope: &Scope| unreached::of(&mesh.catalog(), &answer, &mesh.lost, scope)["east"].names.clone();
+    let denial = BTreeSet::from([key(Kind::MeshTrafficPermission, &name)]);
+    assert_eq!(awaited(&Scope::Resources(denial)), ["db-1"]);
+    assert_eq!(awaited(&Scope::All), ["report-1", "db-1"]);
+}
