@@ -15,7 +15,7 @@ use crate::kinds::{Kind, Kinds};
 use crate::terminal::warn;
 
 mod kubernetes;
-mod kustomization;
+pub(crate) mod kustomization;
 pub(crate) mod sources;
 #[cfg(test)]
 mod tests;

@@ -15,6 +15,8 @@ use crate::documents::sources::{MAX_FILE, Sources};
 use crate::resource::json;
 use crate::terminal::{note, print, print_data, safe, warn};
 
+mod kustomizations;
+
 /// The folders of the output, each with its use.
 const FOLDERS: [(&str, &str); 8] = [
     ("resources", "`ursactl apply -R -f` at the global control plane"),
@@ -72,6 +74,10 @@ impl Migrate {
             let path = self.to.join(&file.path);
             create(&path, &file.text).map_err(|error| Error::failed(format!("cannot write {}: {error}", path.display())))?;
         }
+        note(&format!("{to}/report.txt lists every document."));
+        for (folder, purpose) in FOLDERS.iter().filter(|(folder, _)| self.to.join(folder).exists()) {
+            note(&format!("{to}/{folder} is for {purpose}."));
+        }
         match self.output {
             Form::Json => print_data(&json(&serde_json::json!(report))?)?,
             Form::Text => print(&safe(&report.text(Verdict::Changed)))?,
@@ -84,10 +90,6 @@ impl Migrate {
         if migration.meshes.is_empty() {
             warn("the input has no readable resource of Kuma");
         }
-        note(&format!("{to}/report.txt lists every document."));
-        for (folder, purpose) in FOLDERS.iter().filter(|(folder, _)| self.to.join(folder).exists()) {
-            note(&format!("{to}/{folder} is for {purpose}."));
-        }
         Ok(())
     }
 }
@@ -95,19 +97,18 @@ impl Migrate {
 /// Reads all files. Each gets its path below the folder that names it, and with several inputs the name of that folder too.
 fn read(inputs: &[PathBuf]) -> Result<Vec<File>> {
     let (mut files, mut names) = (Vec::new(), BTreeSet::new());
-    for (number, input) in (1..).zip(inputs) {
-        let mut sources = Sources::read_with_hidden(input)?;
+    let all = inputs
+        .iter()
+        .map(|input| Sources::read_with_hidden(input))
+        .collect::<Result<Vec<_>>>()?;
+    kustomizations::require_plain(inputs, &all)?;
+    for ((number, input), mut sources) in (1..).zip(inputs).zip(all) {
         sources.folder_gaps()?.iter().for_each(|gap| warn(gap));
         if let Some(link) = sources.broken_links.pop() {
             return Err(Error::usage(link));
         }
         // A file that is no text, such as an image, has no resources.
-        for file in sources
-            .kustomizations
-            .iter()
-            .chain(&sources.other_files)
-            .filter(|file| file.is_file())
-        {
+        for file in sources.other_files.iter().filter(|file| file.is_file()) {
             sources
                 .texts
                 .push((file.display().to_string(), text::read(file, MAX_FILE).unwrap_or_default()));
@@ -125,18 +126,21 @@ fn read(inputs: &[PathBuf]) -> Result<Vec<File>> {
         if !names.insert(name.clone()) {
             name = format!("{number}-{name}");
         }
-        let is_yaml = [".yaml", ".yml", ".json"].iter().any(|ending| name.ends_with(ending));
         for (origin, text) in sources.texts {
             let path = match Path::new(&origin).strip_prefix(input).ok().filter(|_| input.is_dir()) {
                 Some(below) if inputs.len() == 1 => below.display().to_string(),
                 Some(below) => format!("{name}/{}", below.display()),
-                None if is_yaml => name.clone(),
+                None if is_yaml(&name) => name.clone(),
                 None => format!("{name}.yaml"),
             };
             files.push(File { path, text });
         }
     }
     Ok(files)
+}
+
+fn is_yaml(name: &str) -> bool {
+    [".yaml", ".yml", ".json"].iter().any(|ending| name.ends_with(ending))
 }
 
 /// Writes a new file that only the user can read, because it may have the key of a CA.

@@ -5,14 +5,14 @@ use serde_json::Value;
 use ursa_runtime::{document, text};
 
 /// The file names of a Kustomization, in lower case.
-pub(super) const NAMES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "kustomization"];
+pub(crate) const NAMES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "kustomization"];
 /// The fields of a Kustomization that only lists files.
 const PLAIN: [&str; 4] = ["apiVersion", "kind", "metadata", "resources"];
 /// Maximum size of a Kustomization, in bytes.
 const MAX_BYTES: u64 = 1024 * 1024;
 
 /// Returns a message if Kustomize would change the files in `read`, add to them, or leave out one that is in the folder of `file`.
-pub(super) fn difference(file: &Path, read: &[PathBuf]) -> Option<String> {
+pub(crate) fn difference(file: &Path, read: &[PathBuf]) -> Option<String> {
     let folder = file.parent()?;
     let content = text::read(file, MAX_BYTES).ok().and_then(|text| document::from_yaml(&text).ok());
     let is_empty = |value: &Value| value.is_null() || value.as_array().is_some_and(Vec::is_empty);

@@ -60,3 +60,65 @@ fn migrate_reads_hidden_folders_and_hides_no_result() {
     assert!(done.code == 0 && !done.out.contains("Mesh other"), "{}{}", done.out, done.err);
     assert!(fs::exists(bed.path("new/resources/_.mesh/a.yaml")).unwrap());
 }
+
+#[test]
+fn migrate_refuses_files_that_a_kustomization_leaves_out_or_changes() {
+    let (all, patched) = (
+        "resources: [mesh.yaml, db.yaml]",
+        "resources: [base]\npatches: [{path: patch.yaml}]",
+    );
+    for (file, text, input, refusal) in [
+        ("base/kustomization.yaml", all, "base/", ""),
+        ("kustomization.yaml", "resources: [base]", "", ""),
+        ("base/kustomization.yaml", all, "", "may not be in force"),
+        ("base/kustomization.yaml", "resources: [mesh.yaml]", "", "leaves out"),
+        (
+            "base/Kustomization",
+            "namespace: shop\nresources: [mesh.yaml]",
+            "base/mesh.yaml",
+            "has `namespace`",
+        ),
+        (
+            "base/kustomization.yaml",
+            "patches: [{}]\nresources: [all-db.yaml]",
+            "base/db.yaml",
+            "",
+        ),
+        ("base/kustomization.yaml", all, "base/kustomization.yaml", "may leave out"),
+        (
+            "prod/kustomization.yaml",
+            "resources: [../base/mesh.yaml]",
+            "",
+            "may not be in force",
+        ),
+        (
+            "prod/kustomization.yaml",
+            "resources: [../base]\ncomponents: [c]",
+            "",
+            "has `components`",
+        ),
+        ("kustomization.yaml", patched, "base", "has `patches`"),
+        ("kustomization.yaml", "resources: [base/mesh.yaml]", "base", "leaves out"),
+        ("kustomization.yaml", "resources: [base]", "base", ""),
+        ("kustomization.yaml", "resources: [database]\nnamespace: shop", "base", ""),
+    ] {
+        let bed = Bed::new();
+        for path in ["git/base", &format!("git/{}", file.rsplit_once('/').unwrap_or_default().0)] {
+            fs::create_dir_all(bed.path(path)).unwrap();
+        }
+        bed.file("git/base/mesh.yaml", MESH);
+        bed.file("git/base/db.yaml", "type: Mesh\nname: db");
+        bed.file(&format!("git/{file}"), text);
+        let done = bed.run(&["migrate", "-f", &bed.path(&format!("git/{input}")), "--to", &bed.path("new")]);
+        let (output, converts) = (done.out + &done.err, refusal.is_empty());
+        assert!(
+            output.contains(refusal) && output.contains("kubectl kustomize") != converts,
+            "{text}: {output}"
+        );
+        assert_eq!(
+            [done.code == 0, fs::exists(bed.path("new/resources")).unwrap()],
+            [converts; 2],
+            "{text}: {output}"
+        );
+    }
+}

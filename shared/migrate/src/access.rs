@@ -14,7 +14,7 @@ use self::before::KumaAccess;
 use self::lists::Lists;
 use crate::gateway::NewIds;
 use crate::mesh::{Mesh, Mtls, Target};
-use crate::model::{New, Output, Verdict};
+use crate::model::{GENERAL, New, Output, Verdict};
 
 mod after;
 mod before;
@@ -61,6 +61,22 @@ pub(crate) fn convert(mesh: &Mesh, gateways: &NewIds, out: &mut Output) {
         let text = "The input has no permission, so Ursa refuses every call with mutual TLS. Kuma may have created the TrafficPermission \
                     allow-all by itself: look for it in an export.";
         own.note(old.id, Verdict::Changed, text);
+        out.calls_will_fail = true;
+    } else {
+        out.calls_will_fail = own.notes.iter().any(|(_, verdict, _)| *verdict == Verdict::ByHand);
+        if !mesh.is_complete && !before.permissions.is_empty() {
+            let text =
+                "The input is no export. The result is right only if Kuma has each of these permissions as it is written, and no other.";
+            own.note(GENERAL, Verdict::Changed, text);
+        }
+        for permission in before
+            .permissions
+            .iter()
+            .filter(|one| mesh.is_complete && one.old.created.is_none())
+        {
+            let text = "It is not from the export. If Kuma lacks it, remove it, because its result changes who may call.";
+            own.note(permission.old.id, Verdict::Changed, text);
+        }
     }
     let mut written = BTreeSet::new();
     out.notes.extend(own.notes.into_iter().filter(|note| written.insert(note.clone())));

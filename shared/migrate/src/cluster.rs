@@ -127,7 +127,7 @@ impl Cluster {
             let pod = TEMPLATES.iter().find_map(|at| object.pointer(at)).unwrap_or(object);
             let class = cluster.classes.get(text(&object["spec"]["gatewayClassName"]));
             let is_gateway = class.is_some();
-            // A patch of a Kustomization has containers, but usually no labels.
+            // A patch has containers, but usually no labels.
             let is_pod = pod["spec"]["containers"].is_array() && (object["kind"] != "Deployment" || pod["metadata"]["labels"].is_object());
             let mesh = setting(pod, MESH)
                 .or_else(|| cluster.meshes.get(namespace).cloned())

@@ -33,7 +33,7 @@ mod write;
 use self::{
     cluster::Cluster,
     mesh::Mesh,
-    model::{GENERAL, New, Old, Output},
+    model::{GENERAL, New, Old, Output, PROTECTING},
     read::{Content, Document},
 };
 pub use self::{
@@ -91,6 +91,7 @@ pub fn convert(files: &[File], options: &Options) -> Migration {
             }
             // A version of one permission can change what the others become, so an alternative is a whole mesh.
             if mesh.resources.iter().any(|old| own.contains(&old.id)) {
+                out.calls_will_fail = false;
                 out.shared.retain(|(id, _)| own.contains(id));
                 out.notes.retain(|(id, verdict, _)| own.contains(id) || *verdict == Verdict::Unsafe);
                 writer.add(&format!("alternatives/{}/", round + 1), out);
@@ -174,6 +175,12 @@ fn versions(documents: &[Document], cluster: &Cluster, out: &mut Output) -> Vec<
                 );
             } else {
                 if let Some(first) = distinct.first() {
+                    // Only an export says which version is in force. A Mesh without `mtls` loses to one with it.
+                    let is_decided = first.created.is_some() || (old.kind == "Mesh" && old.spec["mtls"]["enabledBackend"].is_null());
+                    if PROTECTING.contains(&old.kind.as_str()) && !is_decided {
+                        let text = "The input does not say which version is in force: convert an export, or each environment alone.";
+                        out.note(old.id, Verdict::Unsafe, text);
+                    }
                     out.note(
                         old.id,
                         Verdict::Changed,

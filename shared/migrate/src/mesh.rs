@@ -318,6 +318,27 @@ impl Mesh {
         })
     }
 
+    /// Narrows a target that opens the service in `tags`, so that it selects no port that its proxies get a service for later.
+    ///
+    /// Without a known port, the result selects by the label [`SERVICE`], which only a proxy with one service has.
+    pub(crate) fn only_service(&self, tags: &Labels, mut target: Target) -> Vec<Target> {
+        let is_wide = target.section.is_none() && !target.labels.contains_key(SERVICE);
+        let Some(service) = tags.get(SERVICE).filter(|_| is_wide) else {
+            return vec![target];
+        };
+        let inbounds = self.with_labels(&target.labels).into_iter().flat_map(|proxy| &proxy.inbounds);
+        let own = inbounds.filter(|inbound| inbound.port != 0 && inbound.tags.get(SERVICE) == Some(service));
+        let sections = BTreeSet::from_iter(own.map(|inbound| inbound.section.clone()));
+        if sections.is_empty() {
+            target.labels.insert(SERVICE.to_owned(), service.clone());
+            return vec![target];
+        }
+        Vec::from_iter(sections.into_iter().map(|section| Target {
+            labels: target.labels.clone(),
+            section: Some(section),
+        }))
+    }
+
     fn targets_of_unknown(&self, tags: &Labels, labels: Labels) -> Result<Vec<Target>, String> {
         if let (Some(name), Some(namespace), Some(port), None) = (
             tags.get(SERVICE_NAME),

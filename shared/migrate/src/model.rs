@@ -23,7 +23,7 @@ pub struct Options {
     pub global: bool,
     /// The namespace of Kuma's control plane. By default, the usual namespaces of Kuma and Kong Mesh count.
     pub kuma_namespace: Option<String>,
-    /// The namespace of objects that name none, and that no Kustomization gives one.
+    /// The namespace of objects that name none.
     pub namespace: Option<String>,
     /// The zone of Dataplanes that name none. It is also the zone of the policies that move to the global control plane.
     pub zone: Option<String>,
@@ -187,6 +187,8 @@ pub struct Output {
     pub notes: Vec<(Id, Verdict, String)>,
     /// Pairs of a document and the one that is converted in its place. The first shares the results of the second, and its failure.
     pub shared: Vec<(Id, Id)>,
+    /// Whether the new permissions refuse calls that Kuma allows, or may allow.
+    pub calls_will_fail: bool,
 }
 
 impl Output {

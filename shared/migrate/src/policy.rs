@@ -264,7 +264,10 @@ fn targets(conversion: &mut Conversion<'_>, old: &Old, top: &Reference, gateways
                 }
                 _ => {}
             }
-            let found = mesh.targets(&tags)?;
+            let mut found = mesh.targets(&tags)?;
+            if old.kind == "MeshTLS" && old.spec.to_string().contains("Permissive") {
+                found = Vec::from_iter(found.into_iter().flat_map(|target| mesh.only_service(&tags, target)));
+            }
             if found.is_empty() {
                 conversion.changed(old, "It selects no proxy, and is left out.");
             }

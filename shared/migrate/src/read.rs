@@ -1,6 +1,6 @@
 //! Splits files into documents, and reads the resources of Kuma in them.
 //!
-//! Invariant: every part of a YAML or JSON file becomes a [`Document`]. Other files become one if they seem to hold a resource of Kuma.
+//! Invariant: every part of a YAML or JSON file becomes a [`Document`]. Other files become one if they seem to hold or change a resource of Kuma.
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
@@ -9,9 +9,11 @@ use ursa_runtime::document;
 
 use crate::{
     fields::{self, Result, finish, labels_of, list, take, take_labels, take_text, text},
-    model::{File, GENERAL, Id, Old, Options, Output, PROTECTING, Verdict},
+    model::{File, GENERAL, Id, Old, Options, Output, Verdict},
     namespaces,
 };
+
+mod unrendered;
 
 /// The kinds of Kuma 2 that have no `spec` on machines, and no namespace in Kubernetes.
 const OLDER_KINDS: [&str; 16] = [
@@ -80,7 +82,6 @@ impl Document {
 }
 
 pub(crate) fn documents(files: &[File], options: &Options, out: &mut Output) -> Vec<Document> {
-    let kustomized = kustomized_namespaces(files);
     let (mut all, mut skipped) = (Vec::new(), 0);
     for file in files {
         let document = |line: usize, text: &str, value, content| Document {
@@ -96,19 +97,22 @@ pub(crate) fn documents(files: &[File], options: &Options, out: &mut Output) -> 
             .iter()
             .any(|ending| file.path.to_lowercase().ends_with(ending))
         {
-            if kinds_in(whole).is_empty() {
-                skipped += 1;
-            } else {
+            let (unread, has_resources) = (document(1, whole, Value::Null, Content::Unread), !kinds_in(whole).is_empty());
+            if has_resources {
                 out.note(
                     all.len(),
                     Verdict::ByHand,
                     "This file has resources of Kuma, but is not YAML: put them into a .yaml file, and convert that.",
                 );
-                all.push(document(1, whole, Value::Null, Content::Unread));
+            }
+            if has_resources || unrendered::refusal(&unread).is_some() {
+                all.push(unread);
+            } else {
+                skipped += 1;
             }
             continue;
         }
-        if is_helm_template(whole) {
+        if is_template(whole) {
             let content = unread(
                 all.len(),
                 whole,
@@ -118,8 +122,6 @@ pub(crate) fn documents(files: &[File], options: &Options, out: &mut Output) -> 
             all.push(document(1, whole, Value::Null, content));
             continue;
         }
-        let forced = folders(&file.path).filter_map(|folder| kustomized.get(folder)).last();
-        let namespace = forced.or(options.namespace.as_ref());
         let first = all.len();
         for (line, part) in split(whole) {
             let (filled, variables) = with_stand_ins(&part, all.len());
@@ -129,22 +131,14 @@ pub(crate) fn documents(files: &[File], options: &Options, out: &mut Output) -> 
                 Vec::new()
             });
             for (value, is_whole) in items {
-                let mut content = identify(all.len(), &value, namespace.map(String::as_str), options, out);
-                if let (Content::Kuma(_), Some(forced), Some(own)) = (&content, forced, value["metadata"]["namespace"].as_str())
-                    && forced != own
-                {
-                    let text = format!(
-                        "It is read in namespace {own}. If its Kustomization moves it to {forced}, convert the output of `kubectl kustomize`."
-                    );
-                    out.note(all.len(), Verdict::Changed, text);
-                }
+                let mut content = identify(all.len(), &value, options, out);
                 match &mut content {
                     Content::Kuma(old) if !variables.is_empty() => {
                         let network = &old.spec["networking"];
                         let identity = json!([old.mesh, old.labels, network["inbound"], network["gateway"]]).to_string();
                         old.is_template = variables.iter().any(|(value, _)| identity.contains(value));
                     }
-                    Content::Other if is_whole && !file.path.contains("ustomization.") && !kinds_in(&part).is_empty() => {
+                    Content::Other if is_whole && !kinds_in(&part).is_empty() => {
                         out.note(
                             all.len(),
                             Verdict::ByHand,
@@ -164,6 +158,7 @@ pub(crate) fn documents(files: &[File], options: &Options, out: &mut Output) -> 
             check_pages(all.get(first..).unwrap_or_default(), out);
         }
     }
+    unrendered::refuse(&all, out);
     if skipped > 0 {
         out.note(
             GENERAL,
@@ -188,26 +183,17 @@ fn check_pages(export: &[Document], out: &mut Output) {
     }
 }
 
-/// Returns the folders above a file, the nearest first.
-fn folders(path: &str) -> impl Iterator<Item = &str> {
-    path.rmatch_indices('/').filter_map(|(at, _)| path.get(..at)).chain([""])
-}
-
-/// Returns the namespace that the Kustomization of each folder sets.
-fn kustomized_namespaces(files: &[File]) -> BTreeMap<&str, String> {
-    let all = files.iter().filter(|file| file.path.contains("ustomization."));
-    all.filter_map(|file| Some((folders(&file.path).next()?, take_text(&mut parse(&file.text).ok()?, "namespace")?)))
-        .collect()
-}
-
-fn is_helm_template(text: &str) -> bool {
+/// Whether a text is a template of Helm, Jinja or ytt. The directives of ytt look like comments.
+fn is_template(text: &str) -> bool {
     let lines = || text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let is_action = |rest: &str| {
         [".Values", ".Release", ".Chart", "include \""]
             .iter()
             .any(|word| rest.contains(word))
     };
-    lines().any(|line| line.starts_with("{{") || line.starts_with("{%") || line.split("{{").skip(1).any(is_action))
+    text.lines()
+        .any(|line| line.trim_start().starts_with("#@") || line.contains(": #@ "))
+        || lines().any(|line| line.starts_with("{{") || line.starts_with("{%") || line.split("{{").skip(1).any(is_action))
 }
 
 fn is_kuma_kind(kind: &str) -> bool {
@@ -237,23 +223,15 @@ fn kinds_in(text: &str) -> Vec<&str> {
 }
 
 fn unread(id: Id, text: &str, reason: &str, out: &mut Output) -> Content {
-    let kinds = kinds_in(text);
-    if kinds.is_empty() && !text.contains("kuma.io/") {
+    if kinds_in(text).is_empty() && !text.contains("kuma.io/") {
         out.note(
             id,
             Verdict::Copied,
-            "This is a template or invalid YAML, and names nothing of Kuma.",
+            "It is not read: it is a template or invalid YAML, and names nothing of Kuma.",
         );
         return Content::Other;
     }
     out.note(id, Verdict::ByHand, reason);
-    if let Some(kind) = kinds.iter().find(|kind| PROTECTING.contains(kind)) {
-        out.note(
-            id,
-            Verdict::Unsafe,
-            format!("It has a {kind}, without which the result may allow too much."),
-        );
-    }
     Content::Unread
 }
 
@@ -328,7 +306,7 @@ fn with_stand_ins(text: &str, id: Id) -> (String, Vec<(String, String)>) {
     (filled, variables)
 }
 
-fn identify(id: Id, value: &Value, namespace: Option<&str>, options: &Options, out: &mut Output) -> Content {
+fn identify(id: Id, value: &Value, options: &Options, out: &mut Output) -> Content {
     let mut rest = value.clone();
     fields::remove_nulls(&mut rest);
     let group = take_text(&mut rest, "apiVersion").unwrap_or_default();
@@ -346,17 +324,9 @@ fn identify(id: Id, value: &Value, namespace: Option<&str>, options: &Options, o
             kind
         }
         _ if group.is_empty() && object_kind.starts_with("Mesh") => object_kind.trim(),
-        _ if group.starts_with("kustomize.config") => {
-            out.note(
-                id,
-                Verdict::Copied,
-                "Its patches and labels are not applied. If they concern Kuma, convert the output of `kubectl kustomize`.",
-            );
-            return Content::Other;
-        }
         _ if group.is_empty() || object_kind.is_empty() || !value["metadata"].is_object() => return Content::Other,
         _ => {
-            let namespace = value["metadata"]["namespace"].as_str().or(namespace);
+            let namespace = value["metadata"]["namespace"].as_str().or(options.namespace.as_deref());
             if namespace.is_none() && object_kind == "Service" {
                 out.note(
                     GENERAL,
@@ -391,7 +361,7 @@ fn identify(id: Id, value: &Value, namespace: Option<&str>, options: &Options, o
         is_object: !object_kind.is_empty(),
         ..Old::default()
     };
-    match check_selectors(value).and_then(|()| resource(old, rest, namespace, options, out)) {
+    match check_selectors(value).and_then(|()| resource(old, rest, options, out)) {
         Ok(old) => Content::Kuma(Box::new(old)),
         Err(reason) => {
             out.note(id, Verdict::of_lost(kind), reason);
@@ -414,7 +384,7 @@ fn check_selectors(value: &Value) -> Result {
     list(value).iter().try_for_each(check_selectors)
 }
 
-fn resource(mut old: Old, mut rest: Value, namespace: Option<&str>, options: &Options, out: &mut Output) -> Result<Old> {
+fn resource(mut old: Old, mut rest: Value, options: &Options, out: &mut Output) -> Result<Old> {
     let is_older = OLDER_KINDS.contains(&old.kind.as_str());
     let known = old.kind.parse::<Kind>().ok().filter(|_| !is_older).map(Kind::descriptor);
     let is_policy = known.is_some_and(|kind| kind.policy.is_some());
@@ -456,7 +426,7 @@ fn resource(mut old: Old, mut rest: Value, namespace: Option<&str>, options: &Op
     };
 
     let written = take_text(&mut rest, "metadata.namespace");
-    let written = written.as_deref().or(namespace).filter(|_| old.is_object);
+    let written = written.as_deref().or(options.namespace.as_deref()).filter(|_| old.is_object);
     old.namespace = namespaces::of(&old, written, old.name != name.trim(), options, out)?;
     let is_global = old.label(labels::ORIGIN) == Some("global");
     let is_local = ["Dataplane", "MeshService"].contains(&old.kind.as_str());

@@ -24,11 +24,17 @@ pub struct Entry {
     /// The kinds and names of the resources that replace the document.
     pub results: Vec<String>,
     pub notes: Vec<String>,
+    /// Whether the notes may concern access. The terminal then shows them with every verdict.
+    #[serde(skip)]
+    pub concerns_access: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Report {
     pub entries: Vec<Entry>,
+    /// Whether the new permissions refuse calls that Kuma allows, or may allow.
+    pub calls_will_fail: bool,
 }
 
 impl Report {
@@ -37,13 +43,13 @@ impl Report {
         self.entries.iter().all(|entry| entry.verdict != Verdict::Unsafe)
     }
 
-    /// Formats the entries that are at least as bad as `least`, the worst last, and counts all documents.
+    /// Formats the entries that are at least as bad as `least` or concern access, the worst last, and counts all documents.
     pub fn text(&self, least: Verdict) -> String {
         let (mut text, mut counts) = (String::new(), Vec::new());
         for (verdict, word) in VERDICTS {
             let entries = || self.entries.iter().filter(move |entry| entry.verdict == verdict);
             counts.push(format!("{} {word}", entries().filter(|entry| !entry.source.is_empty()).count()));
-            for entry in entries().filter(|_| verdict >= least) {
+            for entry in entries().filter(|entry| verdict >= least || entry.concerns_access) {
                 text += &format!("{word:9}{}\n", format!("{}  {}", entry.title, entry.source).trim());
                 if entry.results.iter().any(|result| *result != entry.title) {
                     text += &format!("{:9}-> {}\n", "", entry.results.join(", "));
@@ -53,7 +59,11 @@ impl Report {
                 }
             }
         }
-        format!("{text}Documents: {}.\n", counts.join(", "))
+        text += &format!("Documents: {}.\n", counts.join(", "));
+        if self.calls_will_fail {
+            text += "Calls will fail: the new permissions lack callers or servers. Before you apply them, do what the notes above say.\n";
+        }
+        text
     }
 }
 

@@ -9,7 +9,7 @@ use ursa_model::{Kind, Scope, kind::Encoding, labels};
 
 use crate::{
     fields::{labels_of, set, text},
-    model::{File, GENERAL, Id, New, Output, Verdict},
+    model::{File, GENERAL, Id, New, Output, PROTECTING, Verdict},
     read::{Content, Document},
     report::{Entry, Report},
 };
@@ -134,6 +134,7 @@ pub(crate) struct Writer<'a> {
     names: BTreeMap<String, BTreeSet<String>>,
     /// The pairs of [`Output::shared`].
     shared: Vec<(Id, Id)>,
+    calls_will_fail: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -144,6 +145,7 @@ impl<'a> Writer<'a> {
             notes: BTreeMap::new(),
             names: BTreeMap::new(),
             shared: Vec::new(),
+            calls_will_fail: false,
         }
     }
 
@@ -151,6 +153,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn add(&mut self, prefix: &str, out: Output) -> Vec<New> {
         let (documents, mut written) = (self.documents, Vec::new());
         self.shared.extend(out.shared);
+        self.calls_will_fail |= out.calls_will_fail;
         for (id, verdict, note) in out.notes {
             self.notes.entry(id).or_default().push((verdict, note));
         }
@@ -227,6 +230,7 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn finish(mut self) -> (Vec<File>, Report) {
         let (mut files, mut report) = (BTreeMap::<String, String>::new(), Report::default());
+        report.calls_will_fail = self.calls_will_fail;
         let mut entries = BTreeMap::<Id, Entry>::new();
         // The comments that stand alone between documents go with the next result.
         let mut pending = String::new();
@@ -235,6 +239,9 @@ impl<'a> Writer<'a> {
                 self.results.remove(&id).unwrap_or_default(),
                 self.notes.remove(&id).unwrap_or_default(),
             );
+            // A text that cannot be read may have callers or servers.
+            let protects = document.old().is_some_and(|old| PROTECTING.contains(&old.kind.as_str()));
+            let concerns_access = !notes.is_empty() && (protects || document.value.is_null());
             let least = if document.old().is_some() { Verdict::Same } else { Verdict::Copied };
             let verdict = notes.iter().map(|(verdict, _)| *verdict).fold(least, Verdict::max);
             let titles = sentences(
@@ -298,6 +305,7 @@ impl<'a> Writer<'a> {
                     source: format!("{}:{}", document.path, document.line),
                     results: titles,
                     notes,
+                    concerns_access,
                 },
             );
         }
@@ -319,6 +327,7 @@ impl<'a> Writer<'a> {
                 source: String::new(),
                 results: Vec::new(),
                 notes: vec![note],
+                concerns_access: true,
             });
         }
         // A script that ignores the exit code then finds nothing to apply.

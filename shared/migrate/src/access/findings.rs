@@ -11,7 +11,7 @@ use super::egress::External;
 use super::index::{Set, without};
 use super::permission::{Action, Entry, Form};
 use super::ports::value;
-use crate::model::{Id, Output, Verdict};
+use crate::model::{GENERAL, Id, Output, Verdict};
 
 /// The number of calls that a sentence names.
 const EXAMPLES: usize = 5;
@@ -146,6 +146,15 @@ pub(super) fn compare(before: &KumaAccess<'_>, externals: &[External<'_>], after
 pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut Output) {
     let (callers, is_complete) = (&before.callers, before.mesh.is_complete);
     for permission in &before.permissions {
+        if permission
+            .entries
+            .iter()
+            .any(|entry| entry.action != Action::Deny && !entry.tags.is_empty())
+        {
+            let text = "Ursa allows a caller only by its first service in alphabetical order. Until `ursactl move identities`, convert again \
+                        before you give a caller another port or Service.";
+            out.note(GENERAL, Verdict::Changed, text);
+        }
         let mut note = |verdict, text: String| out.note(permission.old.id, verdict, text);
         let tags = permission
             .conditions()
@@ -201,10 +210,10 @@ pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut Output) {
                         Verdict::Changed,
                         format!("The proxy of {service} calls with the ID of its first service, so the list names {first} too."),
                     );
-                } else if !is_complete && !is_running && implied.contains_key(labels::K8S_NAMESPACE) {
-                    let text = "A Pod with several ports or Services calls with the ID of the first in alphabetical order. If a caller or \
-                                the target has such Pods, add their Deployments and Services to the input.";
-                    note(Verdict::Same, text.into());
+                } else if !is_complete && !is_running {
+                    let text = "A caller is not in the input. If it has several ports or services, Ursa allows only the first in alphabetical \
+                                order, so its calls may fail. Add its Dataplane, or its Deployment and Services.";
+                    note(Verdict::Changed, text.into());
                 }
             }
         }

@@ -103,6 +103,24 @@ impl Writer<'_> {
         self.out.note(self.before.permissions[place].old.id, verdict, text);
     }
 
+    /// Returns the targets at which a permission may allow callers. A denial keeps the wider `target`, so that it outlasts a port's name.
+    fn opened(&mut self, place: usize, target: &Target) -> Vec<Target> {
+        let (mesh, tags) = (self.before.mesh, &self.before.permissions[place].tags);
+        let found = mesh.only_service(tags, target.clone());
+        if let Some(service) = tags.get(SERVICE).filter(|_| found.iter().any(|own| own.labels != target.labels)) {
+            let selector = mesh.services.get(service).map(|own| &own.selector);
+            let is_shared = mesh
+                .services
+                .iter()
+                .any(|(tag, other)| tag != service && Some(&other.selector) == selector);
+            let text = format!(
+                "The input has no port of {service}, so it applies only to Pods without another Service. Add their Deployment and Services."
+            );
+            self.note(place, if is_shared { Verdict::ByHand } else { Verdict::Changed }, &text);
+        }
+        found
+    }
+
     /// The verdict for a permission that now applies only to what the input has.
     fn narrowed(&self) -> Verdict {
         if self.before.mesh.is_complete {
@@ -159,16 +177,22 @@ impl Writer<'_> {
         let (found, is_whole) = self.exact_targets(place);
         let deny = Vec::from_iter(rules.iter().flat_map(|rule| &rule.deny).cloned());
         for target in &found {
-            rules.iter().for_each(|rule| self.push(place, target, rule.clone()));
-            if let Some(wider) = targets::with_several_services(before, &before.permissions[place], target).filter(|_| !deny.is_empty()) {
-                self.push(
-                    place,
-                    &wider,
-                    RuleConf {
-                        deny: deny.clone(),
-                        ..RuleConf::default()
-                    },
-                );
+            let denial = RuleConf {
+                deny: deny.clone(),
+                ..RuleConf::default()
+            };
+            let opened = self.opened(place, target);
+            for opened in &opened {
+                rules.iter().for_each(|rule| self.push(place, opened, rule.clone()));
+            }
+            if deny.is_empty() {
+                continue;
+            }
+            if !opened.contains(target) {
+                self.push(place, target, denial.clone());
+            }
+            if let Some(wider) = targets::with_several_services(before, &before.permissions[place], target) {
+                self.push(place, &wider, denial);
                 self.note_wider_denial(place);
             }
         }
@@ -279,8 +303,11 @@ impl Writer<'_> {
             .ones()
             .all(|port| without(allowed, &self.denied_at[port]).is_subset(&self.before.rights[port].allowed));
         if is_safe {
-            ports.ones().for_each(|port| self.allowed_at[port].union_with(allowed));
-            self.push(place, target, allow(&self.before.callers, allowed, shadowed));
+            for target in self.opened(place, target) {
+                let ports = self.before.ports.in_ursa(&target);
+                ports.ones().for_each(|port| self.allowed_at[port].union_with(allowed));
+                self.push(place, &target, allow(&self.before.callers, allowed, shadowed));
+            }
         }
         is_safe
     }

@@ -151,8 +151,11 @@ pub(super) fn of_port(before: &KumaAccess<'_>, place: usize, inside: &[usize], m
     let PortTarget {
         mut labels, needs_section, ..
     } = target;
-    // Every proxy has a zone, even if its file names none.
-    if labels.get(labels::ZONE).is_some_and(String::is_empty) {
+    // Every proxy has a zone, even if its file names none. A proxy that the input lacks may have any label.
+    if labels
+        .iter()
+        .any(|(key, value)| value.is_empty() && (key == labels::ZONE || port.proxy.is_none()))
+    {
         return Vec::new();
     }
     let mut targets = Vec::from_iter((!needs_section).then(|| Target {

@@ -1,7 +1,7 @@
 //! Permissions: the lists that examples become, and the properties of random meshes. `chaos-tests` compares these meshes with a real Kuma.
 use serde_json::{Value, json};
-use ursa_migrate::Migration;
 use ursa_migrate::access::calls;
+use ursa_migrate::{Migration, Verdict};
 use ursa_model::Kind;
 
 use self::meshes::{Generator, PROXIES, SERVICE, convert, mesh};
@@ -104,6 +104,50 @@ fn denied_services_stay_denied_although_kuma_lets_them_in() {
     check(&[policy("most", "*", "* !a !b")], &[": !a !b *"], "Kuma 2.14 lets through anyway");
     let documents = [policy("all", "*", "*"), policy("not-a", "db", "!a")];
     check(&documents, &[": *", "service=: !a", "service=db: !a"], "several services");
+}
+
+#[test]
+fn terminal_shows_every_note_about_access() {
+    let mut documents = vec![mesh("STRICT"), policy("p", "db", "!* web")];
+    let text = convert(&documents).report.text(Verdict::Changed);
+    assert!(
+        text.contains("changed  MeshTrafficPermission p") && text.contains("its calls may fail"),
+        "{text}"
+    );
+
+    documents.extend([proxy("web", "prod"), proxy("db", "prod")]);
+    let text = convert(&documents).report.text(Verdict::Changed);
+    for note in [
+        "same     MeshTrafficPermission p",
+        "It needs no `deny`",
+        "another port or Service",
+        "no export",
+    ] {
+        assert!(text.contains(note), "{note}: {text}");
+    }
+    assert!(!text.contains("fail") && !text.contains("Dataplane web-prod"), "{text}");
+
+    documents[2]["creationTime"] = json!("2026-01-01T00:00:00Z");
+    let text = convert(&documents).report.text(Verdict::Changed);
+    assert!(text.contains("It is not from the export"), "{text}");
+}
+
+#[test]
+fn last_line_says_that_calls_will_fail() {
+    let fails = |documents: &[Value]| {
+        let text = convert(documents).report.text(Verdict::Changed);
+        text.lines().last().unwrap().starts_with("Calls will fail")
+    };
+    let by_tag = policy("p", "db", "env=prod");
+    assert!(fails(&[mesh("STRICT"), by_tag.clone()]) && fails(&[mesh("STRICT")]));
+    assert!(!fails(&[mesh("STRICT"), by_tag.clone(), proxy("web", "prod")]));
+    assert!(!fails(&[json!({"type": "Mesh", "name": "default"}), by_tag]));
+}
+
+#[test]
+fn unknown_proxy_gets_no_target_with_an_empty_label() {
+    let documents = [mesh("STRICT"), policy("all", "*", "*"), policy("db", "app=db", "!* web")];
+    check(&documents, &[": web", "app=db: web"], "Calls will fail");
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn an_unreadable_document_is_reported_and_is_unsafe_if_it_protects() {
         &[("setup.sh", &format!("kumactl apply -f - <<END\n{MESH}\nEND"))],
         &Options::default(),
     )
-    .reports(Verdict::ByHand, "not YAML");
+    .reports(Verdict::Unsafe, "not YAML");
     let page = Vec::from_iter((0..100).map(|n| format!("type: ServiceInsight\nname: s{n}")));
     Outcome::of(&["# Product: Kuma", &page.join("\n---\n")]).reports(Verdict::Unsafe, "ursactl move export");
 }
@@ -61,12 +61,13 @@ fn the_version_of_a_mesh_that_protects_is_chosen() {
 }
 
 #[test]
-fn a_missing_namespace_comes_from_the_kustomization_or_is_reported() {
+fn missing_namespace_comes_from_the_option_or_is_reported() {
     let policy = object("MeshTLS", "a", "null", "rules: [{default: {mode: Permissive}}]");
-    let got = Outcome::of_files(
-        &[("shop/a.yaml", &policy), ("shop/kustomization.yaml", "namespace: shop")],
-        &Options::default(),
-    );
+    let options = Options {
+        namespace: Some("shop".into()),
+        ..Options::default()
+    };
+    let got = Outcome::of_files(&[("a.yaml", &policy)], &options);
     got.has("kubernetes MeshTLS a", "/metadata/namespace", "shop");
     Outcome::of(&[&policy]).reports(Verdict::Changed, "`default` is assumed");
 }

@@ -8,3 +8,4 @@ mod outcome;
 mod patches;
 mod policies;
 mod protections;
+mod unrendered;

@@ -1,5 +1,5 @@
 //! Inputs whose conversion could let more callers in, or change its meaning without a note.
-use ursa_migrate::{Options, Verdict};
+use ursa_migrate::{Options, Verdict, access::calls};
 use ursa_model::kind::mesh_traffic_permission::MAX_MATCHES;
 
 use crate::outcome::{MESH, Outcome, machine, object};
@@ -67,9 +67,47 @@ fn a_permission_does_not_open_another_service_of_unknown_pods() {
     let got = Outcome::of(&[MESH, &service("web", 80), &service("admin", 9000), &allow("front")]);
     got.has(place, label, "web_shop_svc_80");
     got.reports(Verdict::ByHand, "No labels of Ursa select the same ports");
-    Outcome::of(&[MESH, &service("web", 80), &service("alias", 80), &allow("front")])
+    let got = Outcome::of(&[MESH, &service("web", 80), &service("alias", 80), &allow("front")]);
+    got.has(place, label, "web_shop_svc_80");
+    got.reports(Verdict::ByHand, "only to Pods without another Service");
+    Outcome::of(&[MESH, &service("web", 80), &allow("front")])
         .whole()
-        .has(place, label, "null");
+        .has(place, label, "web_shop_svc_80");
+}
+
+#[test]
+fn service_target_opens_no_port_that_gets_a_service_later() {
+    let (target, front) = (
+        "targetRef: {kind: MeshService, name: web_shop_svc_80}",
+        "{spiffeID: {type: Prefix, value: 'spiffe://default/front'}}",
+    );
+    let rules = permission(&format!("{target}, rules: [{{default: {{allow: [{front}]}}}}]"));
+    let (web, admin) = (service("web", 80), service("admin", 9000));
+    let caller = machine("front", "front");
+    for permission in [allow("front"), rules] {
+        let got = Outcome::of(&[MESH, POD, &web, &caller, &permission]).whole();
+        let later = Outcome::of(&[MESH, POD, &web, &admin, &caller, &permission]);
+        let mut open = calls(&later.0.meshes[0], &got.0.resources).unwrap();
+        open.retain(|call| call.in_ursa);
+        assert_eq!(Vec::from_iter(open.iter().map(|call| (&*call.caller, call.port))), [("front", 80)]);
+    }
+    for (mode, section) in [("Permissive", "'80'"), ("Strict", "null")] {
+        let spec = format!("{target}, rules: [{{default: {{mode: {mode}}}}}]");
+        let got = Outcome::of(&[MESH, POD, &web, &object("MeshTLS", "t", "kuma-system", &spec)]);
+        got.has("kubernetes MeshTLS t", "/spec/targetRef/sectionName", section);
+    }
+}
+
+#[test]
+fn denial_at_a_service_outlasts_the_name_of_its_port() {
+    let id = |name| format!("[{{spiffeID: {{type: Prefix, value: 'spiffe://default/{name}'}}}}]");
+    let rules = format!("rules: [{{default: {{allow: {}, deny: {}}}}}]", id(""), id("guest"));
+    let rules = permission(&format!("targetRef: {{kind: MeshService, name: web_shop_svc_80}}, {rules}"));
+    for permission in [allow("guest").replace("Allow", "Deny"), rules] {
+        let got = Outcome::of(&[MESH, POD, &service("web", 80), &permission]);
+        let mut specs = got.0.resources.iter().map(|new| &new.spec);
+        assert!(specs.any(|spec| spec["rules"][0]["default"]["deny"].is_array() && spec["targetRef"]["sectionName"].is_null()));
+    }
 }
 
 #[test]
@@ -136,11 +174,6 @@ fn a_lost_restriction_is_reported() {
     ] {
         Outcome::of(&[MESH, document]).reports(verdict, text);
     }
-    let got = Outcome::of_files(
-        &[("kustomization.yaml", "namespace: shop"), ("a.yaml", &allow("front"))],
-        &Options::default(),
-    );
-    got.reports(Verdict::Changed, "moves it to shop");
 }
 
 #[test]
