@@ -21,6 +21,7 @@ TESTED_ELSEWHERE = {
     "zone-cp/xds": ["zone-cp"],
     "ctl/client": ["ctl"],
     "ctl/installer": ["ctl"],
+    "ctl/migrate": ["ctl"],
     "chaos-tests/bench": ["chaos-tests"],
     "chaos-tests/chaos": ["chaos-tests"],
     "chaos-tests/demo": ["chaos-tests"],

@@ -11,7 +11,7 @@ use self::beds::{Kuma, Ursa};
 use self::meshes::{FIRST_PORT, Generator, PROXIES, SERVICE, SERVICES, convert, mesh};
 
 mod beds;
-#[path = "../../../shared/migrate/tests/it/access/meshes.rs"]
+#[path = "../../../ctl/migrate/tests/it/access/meshes.rs"]
 mod meshes;
 mod rbac;
 

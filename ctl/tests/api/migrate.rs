@@ -1,4 +1,4 @@
-//! Tests the files and the exit codes of `ursactl migrate`. The conversions have their tests in `shared/migrate`.
+//! Tests the files and the exit codes of `ursactl migrate`. The conversions have their tests in `ctl/migrate`.
 use std::{fs, os::unix::fs::PermissionsExt};
 
 use crate::bed::Bed;
