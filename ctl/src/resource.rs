@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::{Error, Result};
 pub(crate) use ursa_model::labels::{DISPLAY_NAME, K8S_NAMESPACE as NAMESPACE, WORKLOAD, ZONE};
-use ursa_model::{Labels, labels};
+use ursa_model::{Labels, Origin, labels};
 
 /// Fields that the control plane adds to a resource. The control plane ignores these fields when a client writes them.
 const ADDED: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
@@ -61,8 +61,10 @@ pub(crate) fn display_name(resource: &Value) -> &str {
 }
 
 /// Returns the resource as a user would write it, without the fields that the control plane adds. The labels that it computes are
-/// removed too, unless the resource passed as `beside` also has them.
+/// removed too, unless the resource passed as `beside` also has them. A zone label that a user wrote stays.
 pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
+    let has_own_zone = label(resource, labels::ORIGIN) == Origin::Global.as_str()
+        && typed::<Labels>(&resource["labels"]).is_ok_and(|all| labels::has_handwritten_zone(&all));
     let mut resource = resource.clone();
     let Some(map) = resource.as_object_mut() else { return resource };
     for key in ADDED {
@@ -70,7 +72,8 @@ pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
     }
     if let Some(labels) = map.get_mut("labels").and_then(Value::as_object_mut) {
         let wanted = beside.and_then(|beside| beside.get("labels")).and_then(Value::as_object);
-        labels.retain(|name, _| !labels::table::is_computed(name) || wanted.is_some_and(|wanted| wanted.contains_key(name)));
+        let is_users = |name: &str| !labels::table::is_computed(name) || (has_own_zone && name == ZONE);
+        labels.retain(|name, _| is_users(name) || wanted.is_some_and(|wanted| wanted.contains_key(name)));
         if labels.is_empty() {
             map.remove("labels");
         }
@@ -150,5 +153,8 @@ mod tests {
         assert_eq!(written(&bare, None), json!({"type": "T"}));
         let chosen = json!({"labels": {"kuma.io/effect": "shadow", "kuma.io/kds-sync": "disabled", "kuma.io/workload": "web"}});
         assert_eq!(written(&chosen, Some(&bare)), chosen);
+        // `apply` must see that a file no longer has the zone label which a user wrote.
+        let mistaken = json!({"labels": {"kuma.io/origin": "global", "kuma.io/zone": "a"}});
+        assert_eq!(written(&mistaken, Some(&bare)), json!({"labels": {"kuma.io/zone": "a"}}));
     }
 }

@@ -71,10 +71,10 @@ pub struct Zone {
 #[derive(Args, Clone, Debug)]
 pub struct Dataplane {
     /// Only for the proxy of this name
-    #[arg(long)]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     name: Option<String>,
     /// Only for proxies of this workload
-    #[arg(long)]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     workload: Option<String>,
     /// Only for proxies in this zone; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]

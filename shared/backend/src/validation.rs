@@ -10,10 +10,12 @@
 //! | any other of the [`Findings`] | is refused | applies, because earlier releases and Kuma accept it |
 //!
 //! A write that only repeats a violation of the stored version is not new, and gets a warning ([`earlier`]).
+//! A user's write must also pass [`widening`], which needs the spec as it was written.
 
 mod credentials;
 pub mod earlier;
 pub mod moved;
+pub mod widening;
 
 use serde_json::Value;
 use ursa_model::{

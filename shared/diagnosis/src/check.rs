@@ -41,6 +41,7 @@ pub mod retries;
 mod rewrites;
 pub mod tokens;
 pub mod up_to_date;
+pub mod wide_scopes;
 pub mod zone_secrets;
 
 pub use identities::unready_identities;

@@ -108,6 +108,7 @@ codes! {
     Token "token" Never(CLIENT), "Your own token expires within 4 hours";
     TokenBinding "token-binding" Failures, "Tokens of proxies name too few labels";
     ZoneSecrets "zone-secrets" Failures, "Zones share the key of proxy tokens, or a zone lacks it";
+    Roles "roles" Never(ADVICE), "A role lacks `types`, `mesh` or `labels`";
     DisclosedSecrets "disclosed-secrets" Warnings, "A zone has had a Secret that is not meant for it";
 
     // Control planes

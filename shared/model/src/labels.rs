@@ -58,7 +58,12 @@ pub fn is_stand_in(labels: &Labels) -> bool {
     labels.get(STAND_IN).is_some_and(|value| value == "true")
 }
 
-/// Maximum number of labels of a resource. It also limits the memory that a peer's resource can take.
+/// Whether a user wrote the label [`ZONE`]. A zone gives its own resources the label [`ENV`] too, and an export keeps both.
+pub fn has_handwritten_zone(labels: &Labels) -> bool {
+    labels.contains_key(ZONE) && !labels.contains_key(ENV) && Origin::of(labels) != Some(Origin::Zone)
+}
+
+/// Maximum number of labels of a resource, with the computed ones. It also limits the memory that a peer's resource can take.
 pub const MAX_LABELS: usize = 256;
 
 /// Whether a resource was created at the global control plane or in a zone.

@@ -11,6 +11,7 @@ mod meshes;
 mod pods;
 mod registration;
 mod server;
+mod widening;
 
 use std::{fmt::Display, sync::Arc};
 
@@ -300,6 +301,9 @@ fn judge_content(kind: Kind, new: &DynamicObject, old: Option<&DynamicObject>, p
         };
         warnings.extend(stored.tolerate(new.labels(), &mut found));
     }
+    let widenings = widening::find(kind, new, old, place);
+    warnings.extend(widenings.warnings);
+    found.0.extend(widenings.refused.0);
     found.into_result().map(|()| warnings).map_err(Refusal::invalid)
 }
 

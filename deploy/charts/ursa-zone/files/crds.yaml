@@ -6985,19 +6985,19 @@ spec:
                       description: Restricts the rule to the resources in this mesh. `*` means any mesh.
                       type: string
                     names:
-                      description: The resource names that the rule applies to. Empty means all names.
+                      description: The resource names that the rule applies to. Absent means all names.
                       items:
                         type: string
                       type: array
                     types:
                       description: >-
-                        Resource kinds. Empty means all kinds except the admin-only ones, such as
-                        secrets.
+                        Resource kinds. `*` or absent means all kinds except the admin-only ones, such
+                        as secrets.
                       items:
                         type: string
                       type: array
                     when:
-                      description: Conditions, of which at least one must be met. Empty means no condition.
+                      description: Conditions, of which at least one must be met. Absent means no condition.
                       items:
                         description: A condition on the content of a policy, or on a token.
                         properties:
@@ -7231,7 +7231,7 @@ spec:
                               tokens.
                             properties:
                               audiences:
-                                description: A token's `aud` must be one of these. Empty allows any audience.
+                                description: A token's `aud` must be one of these. Absent allows any audience.
                                 items:
                                   type: string
                                 type: array
@@ -7465,7 +7465,7 @@ spec:
                             properties:
                               matches:
                                 description: >-
-                                  The requirement applies to requests that match any of these. Empty means all
+                                  The requirement applies to requests that match any of these. Absent means all
                                   requests.
                                 items:
                                   description: >-
@@ -7541,7 +7541,9 @@ spec:
                                   x-kubernetes-preserve-unknown-fields: true
                                 type: array
                               providers:
-                                description: The names of the providers whose tokens are accepted. Empty means all providers.
+                                description: >-
+                                  The names of the providers whose tokens are accepted. Absent means all
+                                  providers.
                                 items:
                                   type: string
                                 type: array

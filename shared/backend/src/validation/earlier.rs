@@ -12,7 +12,7 @@ use ursa_model::{
 use ursa_policy::select::is_shadow;
 use ursa_state::View;
 
-use super::{Candidate, validate};
+use super::{Candidate, validate, widening};
 
 /// Returns the violations for which a resource would be refused if it were new. Its spec need not be canonical.
 pub fn violations(candidate: &Candidate<'_>) -> Violations {
@@ -20,6 +20,9 @@ pub fn violations(candidate: &Candidate<'_>) -> Violations {
         .kind
         .written(candidate.spec)
         .map_or_else(|found| found, |parsed| parsed.harmful);
+    if found.is_empty() {
+        found = widening::empty_fields(candidate.kind, candidate.spec, "").refused;
+    }
     if candidate.kind.descriptor().encoding == Encoding::Json {
         for Violation { field, .. } in &mut found.0 {
             let prefix = if field.is_empty() { "spec" } else { "spec." };
@@ -29,12 +32,22 @@ pub fn violations(candidate: &Candidate<'_>) -> Violations {
     let findings = validate(candidate);
     let others = [findings.defects, findings.harmful, findings.workload, findings.name];
     found.0.extend(others.into_iter().flat_map(|more| more.0));
+    if Origin::of(candidate.labels) == Some(Origin::Global) {
+        found
+            .0
+            .extend(widening::zone_label(candidate.kind, candidate.labels, None).refused.0);
+    }
     found
 }
 
 /// Returns the warning about a violation that a write may keep.
 pub fn warning(Violation { field, reason }: &Violation) -> String {
     format!("{field}: {reason} (accepted only because it was stored before)")
+}
+
+/// Whether a write with the canonical `spec` leaves the spec of `stored` as it is.
+pub fn has_spec(stored: &Resource, spec: &Value) -> bool {
+    (stored.kind().descriptor().canonical)(stored.spec.to_value()).is_ok_and(|before| before == *spec)
 }
 
 /// The stored version of a resource, compared with a write.
@@ -60,7 +73,7 @@ impl<'a> StoredVersion<'a> {
         Self {
             violations,
             labels: &stored.labels,
-            has_same_spec: (stored.kind().descriptor().canonical)(before).is_ok_and(|before| before == *spec),
+            has_same_spec: has_spec(stored, spec),
         }
     }
 

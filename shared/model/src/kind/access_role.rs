@@ -21,6 +21,8 @@ use crate::{
 const MAX_ITEMS: usize = 256;
 /// The value of a rule's `mesh` that matches every mesh.
 const EVERY_MESH: &str = "*";
+/// The item of a rule's `types` that matches every kind except the admin-only ones.
+pub const EVERY_TYPE: &str = "*";
 /// The tags that let a token's proxy be the ingress and the egress of its zone. Only a rule that names them gives them.
 pub const ZONE_PROXY_TAGS: [&str; 2] = [LISTENER_ZONE_INGRESS, LISTENER_ZONE_EGRESS];
 
@@ -35,10 +37,10 @@ pub struct AccessRole {
 /// Allows each listed `access` to the resources that match all other fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// Resource kinds. Empty means all kinds except the admin-only ones, such as secrets.
+    /// Resource kinds. `*` or absent means all kinds except the admin-only ones, such as secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub types: Vec<String>,
-    /// The resource names that the rule applies to. Empty means all names.
+    /// The resource names that the rule applies to. Absent means all names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
     /// Restricts the rule to the resources in this mesh. `*` means any mesh.
@@ -46,7 +48,7 @@ pub struct Rule {
     pub mesh: String,
     /// The actions that the rule allows.
     pub access: Vec<Access>,
-    /// Conditions, of which at least one must be met. Empty means no condition.
+    /// Conditions, of which at least one must be met. Absent means no condition.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub when: Vec<Condition>,
 }
@@ -79,6 +81,15 @@ pub enum Access {
 
 impl Access {
     const WRITES: [Self; 3] = [Self::Create, Self::Update, Self::Delete];
+
+    /// Whether the access is to resources, which a rule can limit by their kinds, names and mesh.
+    pub fn is_about_resources(self) -> bool {
+        use Access::{GenerateDataplaneToken, GenerateUserToken, GenerateZoneToken, ViewControlPlaneMetadata};
+        !matches!(
+            self.canonical(),
+            GenerateDataplaneToken | GenerateUserToken | GenerateZoneToken | ViewControlPlaneMetadata
+        )
+    }
 
     /// Maps an alias to the current name.
     fn canonical(self) -> Self {
@@ -225,6 +236,18 @@ impl AccessRole {
 }
 
 impl Rule {
+    /// Whether the rule lets its users create, update or delete resources.
+    pub fn writes(&self) -> bool {
+        self.access.iter().any(|access| Access::WRITES.contains(access))
+    }
+
+    /// Whether a `mesh` would be valid in this rule, and would limit it.
+    pub fn can_name_mesh(&self) -> bool {
+        let is_global = |name: &String| name.parse::<Kind>().is_ok_and(|kind| kind.descriptor().scope == Scope::Global);
+        let is_in_mesh = |access: &Access| access.is_about_resources() || *access == Access::GenerateDataplaneToken;
+        self.access.iter().any(is_in_mesh) && !self.types.iter().any(is_global)
+    }
+
     fn issues_tokens(&self, mesh: &str) -> bool {
         self.access.contains(&Access::GenerateDataplaneToken) && [mesh, EVERY_MESH, ""].contains(&self.mesh.as_str())
     }
@@ -244,11 +267,8 @@ impl Rule {
                 name,
                 specs,
             } => {
-                let typed = if self.types.is_empty() {
-                    !kind.descriptor().admin_only
-                } else {
-                    has(&self.types, kind.name())
-                };
+                let has_every_type = self.types.is_empty() || has(&self.types, EVERY_TYPE);
+                let typed = has(&self.types, kind.name()) || (has_every_type && !kind.descriptor().admin_only);
                 let here = match (kind.descriptor().scope, self.mesh.as_str()) {
                     (_, "") | (Scope::Mesh, EVERY_MESH) => true,
                     (Scope::Mesh, wanted) => wanted == mesh,
@@ -344,7 +364,7 @@ impl Rule {
         validate_len(&format!("{at}.names"), &self.names, MAX_ITEMS, out);
         validate_len(&format!("{at}.when"), &self.when, MAX_ITEMS, out);
         let in_mesh = !self.mesh.is_empty();
-        for (n, name) in self.types.iter().enumerate() {
+        for (n, name) in self.types.iter().enumerate().filter(|(_, name)| *name != EVERY_TYPE) {
             let kind = name.parse::<Kind>().ok().filter(|kind| !kind.descriptor().internal);
             match kind.map(|kind| kind.descriptor().scope) {
                 None => out.add(

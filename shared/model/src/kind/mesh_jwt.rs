@@ -56,7 +56,7 @@ pub struct Provider {
     pub name: String,
     /// The value of the tokens' `iss` claim.
     pub issuer: String,
-    /// A token's `aud` must be one of these. Empty allows any audience.
+    /// A token's `aud` must be one of these. Absent allows any audience.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub audiences: Vec<String>,
     /// The keys that tokens are signed with.
@@ -226,13 +226,13 @@ pub struct ClaimToHeader {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requirement {
-    /// The requirement applies to requests that match any of these. Empty means all requests.
+    /// The requirement applies to requests that match any of these. Absent means all requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub matches: Vec<Match>,
     /// Whether the matching requests need a token.
     #[serde(default)]
     pub token: TokenNeed,
-    /// The names of the providers whose tokens are accepted. Empty means all providers.
+    /// The names of the providers whose tokens are accepted. Absent means all providers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub providers: Vec<String>,
 }

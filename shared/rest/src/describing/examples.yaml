@@ -3,9 +3,9 @@
 type: AccessRole
 name: shop-team
 rules:
-  # '*' means every mesh. If you omit mesh, the rule covers every mesh, and also resources that belong to no mesh, such as Zones.
+  # '*' means every mesh. Without mesh, the rule also covers resources outside of meshes, such as Zones.
   - mesh: default
-    # If you omit types, the rule covers all kinds except the protected ones.
+    # ['*'], like no types, means all kinds except the protected ones.
     types: [MeshTimeout, MeshRetry, MeshHTTPRoute]
     access: [CREATE, UPDATE, DELETE]
     # A policy must meet at least one of these conditions.
@@ -317,7 +317,7 @@ type: MeshTimeout
 mesh: default
 name: patient-frontend
 spec:
-  # The policy configures these proxies. If you omit targetRef, it configures all proxies of the mesh.
+  # The policy configures these proxies; without targetRef, all of the mesh.
   targetRef: {kind: Dataplane, labels: {kuma.io/workload: frontend}}
   to:
     # The timeout applies to their requests to this service.

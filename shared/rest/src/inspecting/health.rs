@@ -111,6 +111,7 @@ async fn report(call: &Call, mesh: Option<&str>) -> Result<Report, Error> {
     )
     .await;
     let mut report = report?;
+    report.extend(check::wide_scopes::checks(&call.catalog, mesh, &|key| call.may_read(key)));
     report.extend(Check::all("configuration", up_to_date::refusing(&running, mesh)));
     if api.site.is_global() {
         let applied = Applied {
@@ -139,7 +140,11 @@ async fn report(call: &Call, mesh: Option<&str>) -> Result<Report, Error> {
 pub async fn zone_checks(backend: &dyn Backend, state: &PlaneSource, zone: &str, mesh: Option<&str>) -> ZoneChecks {
     let checked = async {
         let catalog = backend.catalog(Freshness::Stale).await.map_err(|why| Error::unavailable(&why))?;
-        of_mesh(backend, &catalog, Some(zone), mesh).await
+        let mut report = of_mesh(backend, &catalog, Some(zone), mesh).await?;
+        report.extend(check::wide_scopes::checks(&catalog, mesh, &|key| {
+            !key.kind().descriptor().admin_only
+        }));
+        Ok::<_, Error>(report)
     };
     let (report, own) = join(checked, state()).await;
     let mut checks = ZoneChecks {

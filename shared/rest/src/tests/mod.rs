@@ -50,6 +50,7 @@ mod traffic;
 mod validation;
 mod warnings;
 mod watch;
+mod widening;
 mod writes;
 mod written;
 mod zone_keys;

@@ -340,7 +340,11 @@ async fn a_role_that_reaches_credentials_gets_a_warning() {
         ("AccessRoleBinding", json!([]), "CREATE", true),
         ("Enrolment", json!([]), "UPDATE", true),
     ] {
-        let role = json!({"type": "AccessRole", "name": "shop", "rules": [{"types": [kind], "names": names, "access": [access]}]});
+        let mut role = json!({"type": "AccessRole", "name": "shop", "rules": [{"types": [kind], "access": [access]}]});
+        // A rule for all names omits the field.
+        if names != json!([]) {
+            role["rules"][0]["names"] = names.clone();
+        }
         let answer = server.put("/access-roles/shop", role).await.is(200).json().to_string();
         assert_eq!(answer.contains("rules[0] lets its users"), warns, "{kind} {names}: {answer}");
     }

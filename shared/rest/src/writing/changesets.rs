@@ -47,6 +47,8 @@ pub(super) struct Request {
     put: Vec<Value>,
     #[serde(default)]
     delete: Vec<Reference>,
+    #[serde(skip)]
+    is_restore: bool,
 }
 
 #[derive(Deserialize, schemars::JsonSchema)]
@@ -85,13 +87,25 @@ impl Request {
             let detail = format!("{count} resources are more than the {MAX_RESOURCES} that are changed at once: split the change");
             return Err(Error::bad_request(detail));
         }
-        Ok(Self { put, delete })
+        Ok(Self {
+            put,
+            delete,
+            is_restore: false,
+        })
+    }
+
+    /// Builds the request that stores a zone's copies of lost resources again.
+    pub(super) fn restoring(put: Vec<Value>) -> Result<Self, Error> {
+        Self::new(put, Vec::new()).map(|request| Self {
+            is_restore: true,
+            ..request
+        })
     }
 
     /// Validates the request, and returns its store operations and warnings. `mesh` is the default for resources that name no mesh.
     pub(super) async fn plan(self, call: &Call, mesh: &str, title: &'static str) -> Result<(Vec<Op>, Vec<String>), Error> {
         let mut plan = Plan::default();
-        plan.put(call, self.put, mesh).await?;
+        plan.put(call, self.put, mesh, self.is_restore).await?;
         plan.delete(call, self.delete, mesh)?;
         match plan.found.is_empty() {
             true => Ok((plan.ops, plan.warnings)),
@@ -111,11 +125,11 @@ struct Plan {
 impl Plan {
     /// Validates the resources to write, and adds their operations to the plan. Each resource is checked as if the previous ones were
     /// already stored.
-    async fn put(&mut self, call: &Call, documents: Vec<Value>, default_mesh: &str) -> Result<(), Error> {
+    async fn put(&mut self, call: &Call, documents: Vec<Value>, default_mesh: &str, is_restored: bool) -> Result<(), Error> {
         let mut all = Vec::with_capacity(documents.len());
         for (n, document) in documents.into_iter().enumerate() {
             match read(call, document, default_mesh) {
-                Ok(read) => all.push(read),
+                Ok((kind, document)) => all.push((kind, Document { is_restored, ..document })),
                 Err((name, error)) => {
                     let of = if name.is_empty() { format!("resource {}", n + 1) } else { name };
                     self.found.0.extend(error.into_violations(&of).0);

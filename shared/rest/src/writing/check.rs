@@ -5,9 +5,17 @@ use std::borrow::Cow;
 
 use ursa_backend::{
     Site,
-    validation::{Findings, earlier::StoredVersion},
+    validation::{
+        Findings,
+        earlier::{StoredVersion, has_spec},
+        widening::{Widenings, zone_label},
+    },
 };
-use ursa_model::{Kind, Labels, Resource, ResourceKey, Violations, ZoneName, kind::zone_insight::ZoneInsight};
+use ursa_model::{
+    Kind, Labels, Resource, ResourceKey, Violations, ZoneName,
+    kind::zone_insight::ZoneInsight,
+    labels::{MAX_LABELS, ZONE},
+};
 use ursa_state::Catalog;
 
 use super::rules::{self, Document};
@@ -61,6 +69,40 @@ pub(crate) fn tolerate(stored: &Resource, document: &mut Cow<'_, Document>, find
     all.into_iter().flat_map(|found| stored.tolerate(labels, found)).collect()
 }
 
+/// Finds the parts of a user's document that look like a limit, and limit nothing. What the `stored` version has too is only a warning.
+pub(crate) fn widenings(site: &Site, kind: Kind, document: &Document, stored: Option<&Resource>) -> Widenings {
+    let mut found = document.empty_fields.clone();
+    if !found.refused.is_empty() {
+        found = found.tolerated_if(document.is_restored || stored.is_some_and(|stored| has_spec(stored, &document.spec)));
+    }
+    // A zone refuses the name of another zone in `rules::check_request`.
+    if site.is_global() {
+        let is_stored = document.is_restored || stored.is_some_and(|stored| stored.labels.get(ZONE) == document.labels.get(ZONE));
+        let of_label = zone_label(kind, &document.labels, None).tolerated_if(is_stored);
+        found.refused.0.extend(of_label.refused.0);
+        found.warnings.extend(of_label.warnings);
+    }
+    found
+}
+
+/// Checks the number of the `labels` to store, because zone sync counts the computed ones too. Returns a warning if the resource stays
+/// at this control plane anyway, or if the `stored` version has as many.
+pub(crate) fn label_count(site: &Site, kind: Kind, labels: &Labels, stored: Option<&Resource>) -> Result<Option<String>, Violations> {
+    let count = labels.len();
+    if count <= MAX_LABELS {
+        return Ok(None);
+    }
+    let reason = format!("must have at most {MAX_LABELS} items, and has {count} with the computed ones: zone sync refuses such a resource");
+    let flags = kind.descriptor().flags;
+    let is_synced = (site.is_global() && flags.global_to_zones()) || (site.is_federated() && flags.zone_to_global());
+    if !is_synced || stored.is_some_and(|stored| count <= stored.labels.len()) {
+        return Ok(Some(format!("labels: {reason}")));
+    }
+    let mut found = Violations::default();
+    found.add("labels", reason);
+    Err(found)
+}
+
 /// Validates a document that replaces `existing`, or that creates the resource. Returns the labels to store. The caller runs the slow
 /// [`ursa_backend::validation::validate`] first, and passes its result as `findings`.
 pub(crate) fn document(
@@ -82,7 +124,7 @@ pub(crate) fn document(
     if let Some(existing) = existing {
         checks.add(UPDATE_LABELS, rules::check_owned(site, existing));
         let current = rules::compute_labels(site, kind, mesh, name, existing.labels.clone(), &existing.spec.value());
-        checks.add(UPDATE_LABELS, rules::check_immutable(&current, &labels));
+        checks.add(UPDATE_LABELS, rules::check_immutable(site, existing, &current, &labels));
     }
     let title = if existing.is_some() { UPDATE } else { CREATE };
     checks.add(title, findings.name);
@@ -124,4 +166,23 @@ pub(crate) fn unused(catalog: &Catalog, unknown_zones: &[ZoneName], subject: &Re
         _ => {}
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn restored_copy_keeps_its_empty_field_and_zone_label() {
+        let spec = json!({"targetRef": {"kind": "Dataplane", "labels": {}}, "rules": [{"default": {"mode": "Permissive"}}]});
+        let written = json!({"type": "MeshTLS", "name": "a", "labels": {ZONE: "east"}, "spec": spec});
+        let mut document = Document::read(Kind::MeshTLS, written).unwrap();
+        for (is_restored, expected) in [(false, (2, 0)), (true, (0, 2))] {
+            document.is_restored = is_restored;
+            let found = widenings(&Site::Global, Kind::MeshTLS, &document, None);
+            assert_eq!((found.refused.0.len(), found.warnings.len()), expected);
+        }
+    }
 }

@@ -317,7 +317,7 @@ async fn restore(call: Call) -> Answer<Restored> {
         ));
     }
     if !documents.is_empty() {
-        let (planned, warnings) = changesets::Request::new(documents, Vec::new())?.plan(&call, "", TITLE).await?;
+        let (planned, warnings) = changesets::Request::restoring(documents)?.plan(&call, "", TITLE).await?;
         // A new Mesh brings default policies. Leave out those that the zone does not hold, because a user has deleted them.
         let is_held = |key: &ResourceKey| {
             let is_it = |item: &HeldResource| item.name == key.name() && item.mesh == key.mesh() && item.kind == key.kind().name();

@@ -204,6 +204,9 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
             .0
             .retain(|one| !validation::earlier::is_replaced(&one.field, name, labels, &catalog.durable));
     }
+    let widenings = check::widenings(&api.site, kind, &document, existing.as_deref());
+    findings.harmful.0.extend(widenings.refused.0);
+    warnings.extend(widenings.warnings);
     let mut labels = check::document(&api.site, kind, mesh, name, &document, existing.as_deref(), findings)
         .map_err(|refused| Error::invalid(refused.title, refused.found))?;
     ownership::keep_owner(&mut labels, existing.as_ref().map(|stored| &stored.labels));
@@ -220,6 +223,8 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     if api.site.is_global() && !document.labels.contains_key(ursa_model::kind::secret::PRIVATE_KEY) {
         ursa_backend::proxy_key::complete_labels(&catalog.durable, &subject, &spec, &mut labels);
     }
+    let too_many = check::label_count(&api.site, kind, &labels, existing.as_deref());
+    warnings.extend(too_many.map_err(|found| Error::invalid(rules::PROCESS, found))?);
 
     let owner = (kind.descriptor().scope == Scope::Mesh)
         .then(|| ResourceKey::mesh_itself(mesh))

@@ -7,7 +7,10 @@
 use serde_json::{Map, Value};
 use ursa_backend::{
     Site,
-    validation::{Candidate, label_field},
+    validation::{
+        Candidate, label_field,
+        widening::{Widenings, empty_fields},
+    },
 };
 use ursa_model::{
     Kind, Labels, Origin, Resource, Scope, Violations,
@@ -42,6 +45,10 @@ pub(crate) struct Document {
     pub(crate) found: Violations,
     /// Warnings about fields that have no effect.
     pub(crate) warnings: Vec<String>,
+    /// The empty fields that widen a right or a scope.
+    pub(crate) empty_fields: Widenings,
+    /// Whether the document is a zone's copy of a resource that this control plane had stored before.
+    pub(crate) is_restored: bool,
 }
 
 impl Document {
@@ -58,6 +65,8 @@ impl Document {
         }
         let descriptor = kind.descriptor();
         let mut unread = Violations::default();
+        let has_empty_mesh = descriptor.scope == Scope::Mesh && map.get("mesh").is_some_and(|mesh| mesh.is_null() || mesh == "");
+        let has_null_labels = map.get("labels").is_some_and(Value::is_null);
         let mut document = Self {
             kind: take_text(&mut map, "type", &mut unread),
             mesh: take_text(&mut map, "mesh", &mut unread),
@@ -66,6 +75,8 @@ impl Document {
             spec: Value::Null,
             found: Violations::default(),
             warnings: Vec::new(),
+            empty_fields: Widenings::default(),
+            is_restored: false,
         };
         let (spec, at) = match descriptor.encoding {
             Encoding::Proto(_) => (Value::Object(map), ""),
@@ -91,6 +102,11 @@ impl Document {
             }
         };
         document.take_spec(kind, spec, at);
+        let of_empty = [
+            has_empty_mesh.then_some("mesh: is empty, which means the default mesh: write its name"),
+            has_null_labels.then_some("labels: is empty, so no label limits the resource: write one, or leave the field out"),
+        ];
+        document.warnings.extend(of_empty.into_iter().flatten().map(str::to_owned));
         if unread.is_empty() {
             return Ok(document);
         }
@@ -108,6 +124,8 @@ impl Document {
             spec: Value::Null,
             found: Violations::default(),
             warnings: Vec::new(),
+            empty_fields: Widenings::default(),
+            is_restored: false,
         };
         let at = match stored.kind().descriptor().encoding {
             Encoding::Proto(_) => "",
@@ -130,8 +148,13 @@ impl Document {
 
     fn take_spec(&mut self, kind: Kind, spec: Value, at: &str) {
         match kind.written(&spec) {
-            Ok(ParsedSpec { spec, warnings, harmful }) => {
-                self.spec = spec;
+            Ok(ParsedSpec {
+                spec: canonical,
+                warnings,
+                harmful,
+            }) => {
+                self.empty_fields = empty_fields(kind, &spec, at);
+                self.spec = canonical;
                 self.warnings = warnings.into_iter().map(|warning| below(at, &warning)).collect();
                 self.add(at, harmful);
             }
@@ -302,10 +325,13 @@ pub(crate) fn compute_labels(site: &Site, kind: Kind, mesh: &str, name: &str, la
     labels::computed(site.labels(), kind, mesh, name, labels, listeners)
 }
 
-/// A resource never moves to another zone: `kuma.io/zone` can be neither changed nor removed.
-pub(crate) fn check_immutable(current: &Labels, new: &Labels) -> Violations {
+/// A resource never moves to another zone: `kuma.io/zone` can be neither changed nor removed. A resource of the global control plane is in
+/// no zone, and may lose the label. Its MeshIdentities may not, because their trust domains contain that zone.
+pub(crate) fn check_immutable(site: &Site, stored: &Resource, current: &Labels, new: &Labels) -> Violations {
     let mut found = Violations::default();
+    let is_removable = site.is_global() && stored.origin() != Some(Origin::Zone) && stored.kind() != Kind::MeshIdentity;
     match (current.get(labels::ZONE), new.get(labels::ZONE)) {
+        (Some(_), None) if is_removable => {}
         (Some(was), None) => found.add(label_field(labels::ZONE), format!("is immutable, cannot be removed (was {was:?})")),
         (Some(was), Some(is)) if was != is => {
             found.add(

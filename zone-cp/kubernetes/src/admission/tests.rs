@@ -87,6 +87,73 @@ fn a_mistaken_annotation_is_refused_if_it_loses_a_protection() {
     }
 }
 
+fn review_widening(kind: &str, object: &Value, old: &Value) -> Verdict {
+    let (request, place) = (
+        request(json!({"kind": {"kind": kind}, "object": object, "oldObject": old})),
+        objects::tests::place(),
+    );
+    judge_global(&request, &place, true).unwrap_or_else(|| judge(&request, &place, false, &Meshes::default()))
+}
+
+#[test]
+fn empty_field_is_refused_even_if_the_api_server_has_removed_it() {
+    let permission = |target: Value, entry: Value| json!({"targetRef": target, "rules": [{"default": {"allow": [entry]}}]});
+    let role = |rule: Value| json!({"rules": [rule]});
+    let (all, get) = (json!({"kind": "Dataplane"}), json!({"method": "GET"}));
+    let pruned = permission(all.clone(), get.clone());
+    let empty = permission(json!({"kind": "Dataplane", "labels": {}}), get.clone());
+    let (mtp, writes) = ("MeshTrafficPermission", role(json!({"access": ["CREATE"]})));
+    for (kind, applied, spec, field) in [
+        (mtp, empty.clone(), &empty, "spec.targetRef.labels"),
+        (
+            mtp,
+            permission(json!({"kind": "Dataplane", "labels": null}), get),
+            &pruned,
+            "spec.targetRef.labels",
+        ),
+        (
+            mtp,
+            permission(all, json!({"method": "GET", "spiffeID": null})),
+            &pruned,
+            "spec.rules[0].default.allow[0].spiffeID",
+        ),
+        (
+            "AccessRole",
+            role(json!({"access": ["CREATE"], "types": null})),
+            &writes,
+            "spec.rules[0].types",
+        ),
+    ] {
+        let annotations = json!({"kubectl.kubernetes.io/last-applied-configuration": json!({"spec": applied}).to_string()});
+        let plain = json!({"metadata": {"name": "a", "namespace": objects::tests::place().namespace}, "spec": spec});
+        let mut object = plain.clone();
+        object["metadata"]["annotations"] = annotations;
+        let refusal = review_widening(kind, &object, &Value::Null).unwrap_err().message;
+        assert!(refusal.starts_with(&format!("{field}: is empty")), "{refusal}");
+        let warnings = review_widening(kind, &object, &plain).unwrap();
+        assert!(warnings[0].contains("it was stored before"), "{warnings:?}");
+        assert_eq!(review_widening(kind, &plain, &Value::Null).is_ok(), *spec != empty);
+    }
+}
+
+#[test]
+fn zone_label_is_refused_unless_it_names_the_zone_that_gets_the_object() {
+    let place = objects::tests::place();
+    for (scope, zone, is_accepted) in [
+        ("zone", &*place.zone, true),
+        ("zone", "other", false),
+        ("global", &*place.zone, false),
+    ] {
+        let object = json!({
+            "metadata": {"name": "a", "namespace": place.namespace, "labels": {"ursa.io/scope": scope, "kuma.io/zone": zone}},
+            "spec": {"rules": [{"default": {"idleTimeout": "20s"}}]},
+        });
+        let verdict = review_widening("MeshTimeout", &object, &Value::Null);
+        assert_eq!(verdict.is_ok(), is_accepted, "{scope} {zone}: {verdict:?}");
+        review_widening("MeshTimeout", &object, &object).unwrap();
+    }
+}
+
 /// Judges a request in a cluster that answers each list with `items`, or never if there are none.
 async fn review_in_cluster(fields: Value, items: Option<Value>) -> Verdict {
     let list = items.map(|items| (200, json!({"metadata": {}, "items": items}).to_string()));
