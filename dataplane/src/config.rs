@@ -241,7 +241,7 @@ pub struct RunArgs {
     max_memory_bytes: Option<u64>,
 
     /// Under systemd: let `ursactl vm upgrade` replace this process without closing its connections, and keep them open for this long
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, hide_short_help = true, help_heading = "Stopping")]
+    #[arg(long, value_name = "DURATION", value_parser = ursa_runtime::config::parse_duration, hide_short_help = true, help_heading = "Stopping")]
     pub hot_restart: Option<std::time::Duration>,
 
     /// Flags that every proxy has.

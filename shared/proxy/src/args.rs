@@ -73,11 +73,11 @@ pub struct ProxyArgs {
     pub dataplane_token: Option<String>,
 
     /// Maximum backoff between rounds of bootstrap requests [default: 3s]
-    #[arg(long, value_name = "DURATION", env = "KUMA_CONTROL_PLANE_RETRY_BACKOFF", value_parser = humantime::parse_duration, hide_short_help = true, help_heading = "Control plane")]
+    #[arg(long, value_name = "DURATION", env = "KUMA_CONTROL_PLANE_RETRY_BACKOFF", value_parser = ursa_runtime::config::parse_duration, hide_short_help = true, help_heading = "Control plane")]
     pub retry_backoff: Option<Duration>,
 
     /// Exit after this long without a bootstrap [default: 5m]
-    #[arg(long, value_name = "DURATION", env = "KUMA_CONTROL_PLANE_RETRY_MAX_DURATION", value_parser = humantime::parse_duration, hide_short_help = true, help_heading = "Control plane")]
+    #[arg(long, value_name = "DURATION", env = "KUMA_CONTROL_PLANE_RETRY_MAX_DURATION", value_parser = ursa_runtime::config::parse_duration, hide_short_help = true, help_heading = "Control plane")]
     pub retry_max_duration: Option<Duration>,
 
     #[arg(long, hide = true, env = "KUMA_CONTROL_PLANE_TLS_SKIP_VERIFY", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true)]
@@ -115,11 +115,11 @@ pub struct ProxyArgs {
     pub work_dir: Option<PathBuf>,
 
     /// On SIGTERM: longest wait for connections to end before they are cut [default: 30s]
-    #[arg(long, value_name = "DURATION", env = "KUMA_DATAPLANE_DRAIN_TIME", value_parser = humantime::parse_duration, help_heading = "Stopping")]
+    #[arg(long, value_name = "DURATION", env = "KUMA_DATAPLANE_DRAIN_TIME", value_parser = ursa_runtime::config::parse_duration, help_heading = "Stopping")]
     pub drain_time: Option<Duration>,
 
     /// On SIGTERM: stop earlier when nobody has been connected for this long [default: 2s]
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = "Stopping")]
+    #[arg(long, value_name = "DURATION", value_parser = ursa_runtime::config::parse_duration, help_heading = "Stopping")]
     pub drain_quiet: Option<Duration>,
 
     /// Address where GET /ready answers [default: 127.0.0.1]

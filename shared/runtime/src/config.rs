@@ -2,7 +2,7 @@
 //!
 //! Loading returns the program's configuration struct, or a list of all problems, each with the place that the value came from. No other
 //! code reads the environment. Unknown keys are errors (the structs use `deny_unknown_fields`), and secrets are printed as `***`.
-//! A variable that resembles no setting causes only a warning.
+//! A variable that resembles no setting, an empty file, a key without a value and an ambiguous time cause only warnings.
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -11,11 +11,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
+mod doubts;
 mod source;
 #[cfg(test)]
 mod tests;
 mod value;
 
+pub use doubts::parse_duration;
 use source::{Layer, Source};
 
 /// Prefix of the environment variables that hold configuration. `__` separates nested keys, as in `URSA_RAFT__HEARTBEAT_INTERVAL=150ms`.
@@ -51,7 +53,7 @@ where
 {
     let mut problems = Vec::new();
     let variables = source::of_process(&mut problems);
-    load_from(file, variables, &overrides, problems)
+    with_warnings(|warnings| load_from(file, variables, &overrides, problems, warnings))
 }
 
 /// Like [`load`], but reads the given variables (name, value) instead of the process's environment.
@@ -62,7 +64,17 @@ pub fn load_with_env<C>(file: Option<&Path>, env: impl IntoIterator<Item = (Stri
 where
     C: Serialize + DeserializeOwned + Default,
 {
-    load_from(file, env.into_iter().collect(), &overrides, Vec::new())
+    with_warnings(|warnings| load_from(file, env.into_iter().collect(), &overrides, Vec::new(), warnings))
+}
+
+/// Prints the warnings of `load` to standard error, because the log is not set up yet.
+fn with_warnings<T>(load: impl FnOnce(&mut Vec<String>) -> T) -> T {
+    let mut warnings = Vec::new();
+    let loaded = load(&mut warnings);
+    for warning in warnings.iter().take(MAX_PROBLEMS) {
+        eprintln!("warning: {warning}");
+    }
+    loaded
 }
 
 fn load_from<C>(
@@ -70,6 +82,7 @@ fn load_from<C>(
     variables: Vec<(String, String)>,
     overrides: &impl Serialize,
     mut problems: Vec<String>,
+    warnings: &mut Vec<String>,
 ) -> Result<C, Error>
 where
     C: Serialize + DeserializeOwned + Default,
@@ -80,28 +93,46 @@ where
         Err(problem) => problems.push(problem),
     };
     add(Layer::of(Source::Defaults, &C::default()), &mut problems);
+    let name = file.map(|path| path.display().to_string()).unwrap_or_default();
+    let mut empty_keys = Vec::new();
     if let Some(path) = file {
-        let name = path.display().to_string();
-        let parsed = source::parse_yaml(&read(path)?).map_err(|problem| format!("file {name}: {problem}"));
-        add(parsed.map(|values| Layer::new(Source::File(name), values)), &mut problems);
+        match source::parse_yaml(&read(path)?) {
+            Ok(Some(values)) => {
+                empty_keys = doubts::empty_keys(&values);
+                add(Ok(Layer::new(Source::File(name.clone()), values)), &mut problems);
+            }
+            Ok(None) => warnings.push(format!(
+                "file {name} is empty, so the defaults apply; write `{{}}` into it if you mean that"
+            )),
+            Err(problem) => problems.push(format!("file {name}: {problem}")),
+        }
     }
     let environment = source::environment(variables, &mut problems);
     add(Ok(environment), &mut problems);
     add(Layer::of(Source::Flags, overrides), &mut problems);
-    match extract(&mut layers, &mut problems) {
+    if let Some((defaults, others)) = layers.split_first() {
+        let given = merge(others);
+        doubts::of_empty_keys(&name, &empty_keys, &given, &mut problems, warnings);
+        warnings.extend(doubts::of_times(&merge(std::slice::from_ref(defaults)), &given));
+    }
+    match extract(&mut layers, &mut problems, warnings) {
         Some(config) if problems.is_empty() => Ok(config),
         _ => Err(Error::Invalid { problems }),
     }
 }
 
+fn merge(layers: &[Layer]) -> Map<String, Value> {
+    let mut merged = Map::new();
+    layers.iter().for_each(|layer| layer.cover(&mut merged));
+    merged
+}
+
 /// Reads `C` out of the merged layers. serde stops at the first problem, so each invalid value is noted and removed, and the rest is read
 /// again.
-fn extract<C: DeserializeOwned>(layers: &mut [Layer], problems: &mut Vec<String>) -> Option<C> {
+fn extract<C: DeserializeOwned>(layers: &mut [Layer], problems: &mut Vec<String>, warnings: &mut Vec<String>) -> Option<C> {
     let mut removed = Vec::new();
     while problems.len() < MAX_PROBLEMS {
-        let mut merged = Map::new();
-        layers.iter().for_each(|layer| layer.cover(&mut merged));
-        let problem = match value::read(Value::Object(merged)) {
+        let problem = match value::read(Value::Object(merge(layers))) {
             Ok(config) => return Some(config),
             Err(problem) => problem,
         };
@@ -113,8 +144,7 @@ fn extract<C: DeserializeOwned>(layers: &mut [Layer], problems: &mut Vec<String>
         // layer (the defaults), which the next attempt needs.
         let source = layers.iter_mut().skip(1).rev().find_map(|layer| layer.remove(&problem.path));
         match source.as_deref() {
-            // The log is not set up yet.
-            Some(variable) if is_foreign => eprintln!("warning: {variable} is no setting of this program, and has no effect"),
+            Some(variable) if is_foreign => warnings.push(format!("{variable} is no setting of this program, and has no effect")),
             // The key is missing only because its invalid value was removed.
             None if removed.contains(&problem.path) => {}
             source => problems.push(problem.sentence(source)),

@@ -103,11 +103,11 @@ fn remove(values: &mut Map<String, Value>, path: &[String]) -> Option<usize> {
     }
 }
 
-/// Parses a config file. An empty file gives an empty map.
-pub(super) fn parse_yaml(text: &str) -> Result<Map<String, Value>, String> {
+/// Parses a config file. An empty file gives `None`.
+pub(super) fn parse_yaml(text: &str) -> Result<Option<Map<String, Value>>, String> {
     match document::from_yaml(text)? {
-        Value::Null => Ok(Map::new()),
-        Value::Object(values) => Ok(values),
+        Value::Null => Ok(None),
+        Value::Object(values) => Ok(Some(values)),
         _ => Err("it must be a YAML mapping (`key: value`)".to_owned()),
     }
 }

@@ -346,3 +346,50 @@ fn problems_are_reported_all_at_once() {
     let text = problems.into_result().unwrap_err().to_string();
     assert_eq!(text, "invalid configuration: a is wrong; b is wrong");
 }
+
+/// Loads a valid configuration, and returns its warnings.
+fn warnings(text: &str, env: &[(&str, &str)]) -> (Sample, String) {
+    let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let mut warnings = Vec::new();
+    let config = load_from(Some(file(text).path()), env.collect(), &(), Vec::new(), &mut warnings).unwrap();
+    (config, warnings.join("\n"))
+}
+
+#[test]
+fn unit_m_still_means_months_but_causes_a_warning() {
+    for (text, env) in [("raft: {heartbeat: 1M}", &[][..]), ("{}", &[("URSA_RAFT__HEARTBEAT", "1M 2s")])] {
+        let (config, warned) = warnings(text, env);
+        assert!(config.raft.heartbeat > Duration::from_secs(30 * 86_400));
+        assert!(
+            warned.contains("`raft.heartbeat`: M in `1M") && warned.contains("means months"),
+            "{warned}"
+        );
+    }
+    for text in ["raft: {heartbeat: 1m}", "raft: {heartbeat: 1month}", "name: 1M", "token: 1M"] {
+        assert_eq!(warnings(text, &[]).1, "", "{text}");
+    }
+    assert_eq!(warnings("raft: {heartbeat: 1M}", &[("URSA_RAFT__HEARTBEAT", "1s")]).1, "");
+}
+
+#[test]
+fn empty_file_and_key_without_a_value_cause_a_warning() {
+    for (text, expected) in [
+        ("", "is empty"),
+        ("# port: 1\n", "is empty"),
+        ("raft:\n  voters:\n", "`raft.voters` in file"),
+        ("raft:\n  # voters: 3\n", "`raft` in file"),
+    ] {
+        let (config, warned) = warnings(text, &[]);
+        assert!(config == Sample::default() && warned.contains(expected), "{text}: {warned}");
+    }
+    assert_eq!(warnings("{}", &[]).1, "");
+    assert_eq!(warnings("port:\n", &[("URSA_PORT", "7")]).1, "");
+}
+
+#[test]
+fn anonymous_reads_without_a_value_is_refused_unless_a_variable_sets_it() {
+    let file = file("login:\n  anonymous_reads:\n");
+    let load = |env: &[(String, String)]| load_with_env::<BTreeMap<String, BTreeMap<String, bool>>>(Some(file.path()), env.to_vec(), ());
+    assert!(load(&[]).unwrap_err().to_string().contains("`login.anonymous_reads` in file"));
+    assert!(!load(&[("URSA_LOGIN__ANONYMOUS_READS".into(), "false".into())]).unwrap()["login"]["anonymous_reads"]);
+}
