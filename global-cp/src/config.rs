@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use ursa_plane::commands::{NodeConfig, NodeSettings};
+use ursa_plane::commands::{NodeConfig, NodeSettings, check};
 use ursa_plane::config::{Cluster, Encryption, Events, History, Links, Listen, Login, Node, Store, Tls, everywhere};
 use ursa_runtime::{config, telemetry};
 
@@ -117,6 +117,14 @@ impl Config {
         }
     }
 
+    /// Reads the files that the configuration names, as the start does, and prints the result.
+    ///
+    /// # Errors
+    /// A file would stop the start.
+    pub fn check_files(&self) -> anyhow::Result<()> {
+        check::run(&self.node_settings(), &self.login, self.notifications.check_files())
+    }
+
     /// Checks the configuration, and reports all problems together.
     pub fn validate(self) -> Result<Self, config::Error> {
         let mut problems = config::Problems::new();
@@ -138,5 +146,56 @@ impl Config {
         }
         problems.into_result()?;
         Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use ursa_runtime::tls;
+
+    use super::*;
+
+    #[test]
+    fn check_reads_the_files_that_the_start_reads() {
+        tls::install_provider();
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        tls::ServerTls::load_or_create(folder.path(), &["localhost".to_owned()]).unwrap();
+        std::fs::write(path("text"), "no PEM").unwrap();
+        std::fs::write(path("key"), "0123456789abcdef".repeat(4)).unwrap();
+        let check = |mut settings: Value| {
+            settings["data_dir"] = json!(path("data"));
+            let config = serde_json::from_value::<Config>(settings).unwrap().validate().unwrap();
+            config.check_files().err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        let with = |[cert, key, ca, kek]: [PathBuf; 4]| {
+            check(json!({
+                "tls": {"cert_file": cert, "key_file": key},
+                "encryption": {"key_file": kek},
+                "login": {"oidc": {"issuer_url": "https://localhost:1", "client_id": "a", "ca_file": ca}},
+                "notifications": {"receivers": {"pager": {"type": "slack", "url": "https://localhost:1", "ca_file": ca}}},
+            }))
+        };
+        assert_eq!(with(["server.crt", "server.key", "ca.crt", "key"].map(path)), "");
+        for file in ["missing", "text"] {
+            let error = with([file; 4].map(path));
+            for setting in [
+                "tls: ",
+                "encryption.key_file",
+                "login.oidc.ca_file",
+                "notifications.receivers.pager",
+            ] {
+                assert!(error.contains(setting), "{file}: {error}");
+            }
+        }
+        assert!(check(json!({"tls": {"extra_sans": ["no name"]}})).contains("tls.extra_sans"));
+        // A server certificate names no node.
+        let members = json!([{"id": 1, "address": "localhost:1"}]);
+        let cluster =
+            json!({"members": members, "cert_file": path("server.crt"), "key_file": path("server.key"), "ca_file": path("ca.crt")});
+        assert!(check(json!({"cluster": cluster})).contains("cluster: "));
+        assert_eq!(check(json!({})), "");
+        assert!(!path("data").exists());
     }
 }

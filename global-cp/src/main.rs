@@ -38,12 +38,11 @@ fn main() -> ExitCode {
             },
         };
         let config = config::load::<Config>(file.as_deref(), &overrides)?.validate()?;
+        tls::install_provider();
         if check {
-            println!("The configuration can be used.");
-            return Ok(());
+            return config.check_files();
         }
         telemetry::init(&config.telemetry);
-        tls::install_provider();
         tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?

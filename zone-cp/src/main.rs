@@ -30,12 +30,11 @@ fn main() -> ExitCode {
             }
         };
         let config = config::load::<Config>(file.as_deref(), &overrides)?.validate()?;
+        tls::install_provider();
         if check {
-            println!("The configuration can be used.");
-            return Ok(());
+            return config.check_files();
         }
         telemetry::init(&config.telemetry);
-        tls::install_provider();
         let parts = app::Parts {
             generator: Arc::new(Encoder::default()),
             gui: ursa_gui::FILES,

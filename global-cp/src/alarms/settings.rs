@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context;
 use hyper::Uri;
 use serde::{Deserialize, Serialize};
 use ursa_diagnosis::{Subject, listed};
@@ -15,7 +16,7 @@ use ursa_runtime::{Secret, config::Problems, outbound};
 use ursa_state::Catalog;
 use ursa_traffic::outcome::PASSTHROUGH;
 
-use super::silences::services_and_workloads;
+use super::{receiver::Receiver, silences::services_and_workloads};
 
 const MAX_RECEIVERS: usize = 16;
 /// The path at which Alertmanager takes alerts, below its own URL.
@@ -163,6 +164,15 @@ impl Notifications {
                 problems.check(false, || format!("notifications.receivers.{name}.{problem}"));
             }
         }
+    }
+
+    /// Reads the files of each receiver, and sends nothing.
+    pub(crate) fn check_files(&self) -> impl Iterator<Item = anyhow::Result<()>> {
+        self.receivers.iter().map(|(name, receiver)| {
+            Receiver::new(name, receiver, "")
+                .map(drop)
+                .with_context(|| format!("notifications.receivers.{name}"))
+        })
     }
 
     /// Whether no receiver gets all alarms.

@@ -53,7 +53,7 @@ pub(crate) fn node_tls(cluster: &Cluster) -> Result<NodeTls> {
 }
 
 /// Reads this node's join token. Returns `None` if no token file is configured, or if the node has already joined and the file was deleted.
-fn join_token(cluster: &Cluster, data_dir: &Path) -> Result<Option<Secret<String>>> {
+pub(crate) fn join_token(cluster: &Cluster, data_dir: &Path) -> Result<Option<Secret<String>>> {
     let Some(path) = &cluster.join_token_file else { return Ok(None) };
     if !path.exists() {
         ensure!(

@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod backup;
+pub mod check;
 mod node;
 pub mod restore;
 pub mod token;

@@ -131,6 +131,14 @@ impl ResolvesServerCert for Current {
     }
 }
 
+/// Checks the names for a generated server certificate.
+///
+/// # Errors
+/// A name is neither a host name nor an IP address.
+pub fn check_sans(sans: &[String]) -> Result<(), Error> {
+    files::parse_sans(sans).map(drop)
+}
+
 /// The TLS certificate and key of a program's servers. Clones share them, so all clones see a renewed certificate.
 #[derive(Clone, Debug)]
 pub struct ServerTls {

@@ -23,7 +23,7 @@ pub enum Command {
         /// Configuration file (YAML). Every setting can also be given as URSA_<SECTION>__<KEY>.
         #[arg(long, value_name = "FILE", env = "CONFIG_PATH")]
         config: Option<PathBuf>,
-        /// Check the configuration, report its problems, and exit.
+        /// Only check the configuration and the files that it names.
         #[arg(long)]
         check: bool,
         #[command(flatten)]

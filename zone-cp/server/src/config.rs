@@ -18,6 +18,8 @@ use ursa_zone_world::ranges::VirtualIps;
 
 use crate::{cli::Overrides, derive::origin, signing::vault, traffic};
 
+mod check;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
@@ -101,16 +103,7 @@ impl NodeConfig for Config {
             data_dir: data_dir.map(Path::to_owned),
         };
         let config = config::load::<Self>(file, overrides)?;
-        let config = if is_checked { config.validate()? } else { config };
-        Ok(NodeSettings {
-            zone: Some(config.zone),
-            data_dir: config.data_dir,
-            id: config.node.id,
-            cluster: config.cluster,
-            api: config.api.address,
-            tls: config.tls,
-            encryption: config.encryption,
-        })
+        Ok(if is_checked { config.validate()? } else { config }.node_settings())
     }
 
     fn is_transient(resource: &Resource) -> bool {
@@ -152,6 +145,18 @@ impl Default for Config {
 }
 
 impl Config {
+    fn node_settings(&self) -> NodeSettings {
+        NodeSettings {
+            zone: Some(self.zone.clone()),
+            data_dir: self.data_dir.clone(),
+            id: self.node.id,
+            cluster: self.cluster.clone(),
+            api: self.api.address,
+            tls: self.tls.clone(),
+            encryption: self.encryption.clone(),
+        }
+    }
+
     /// Validates the configuration, and reports all problems at once.
     pub fn validate(mut self) -> Result<Self, config::Error> {
         let mut problems = config::Problems::new();
@@ -226,5 +231,36 @@ mod tests {
             assert!(told.contains(&format!("global.addresses: {address} ")), "{told}");
         }
         assert!(Config::default().validate().unwrap_err().to_string().contains("zone must be set"));
+    }
+
+    #[test]
+    fn check_reads_the_files_of_a_zone() {
+        ursa_runtime::tls::install_provider();
+        let folder = tempfile::tempdir().unwrap();
+        ursa_runtime::tls::ServerTls::load_or_create(folder.path(), &["localhost".to_owned()]).unwrap();
+        std::fs::write(folder.path().join("text"), "no PEM").unwrap();
+        let check = |file: &str| {
+            let ca_file = folder.path().join(file);
+            let settings = serde_json::json!({
+                "zone": "east",
+                "data_dir": folder.path().join("data"),
+                "global": {"addresses": ["localhost:1"], "ca_file": ca_file, "token_file": folder.path().join("later")},
+                "vault": {"address": "https://localhost:1", "role": "a", "ca_file": ca_file},
+                "traffic": {"otlp": {"endpoint": "https://localhost:1", "ca_file": ca_file}},
+            });
+            serde_json::from_value::<Config>(settings)
+                .unwrap()
+                .validate()
+                .unwrap()
+                .check_files()
+        };
+        check("ca.crt").unwrap();
+        for file in ["missing", "text"] {
+            let error = check(file).unwrap_err().to_string();
+            for setting in ["global.ca_file", "vault.ca_file", "traffic.otlp.ca_file"] {
+                assert!(error.contains(setting), "{file}: {error}");
+            }
+        }
+        assert!(!folder.path().join("data").exists());
     }
 }

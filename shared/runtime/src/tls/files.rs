@@ -164,7 +164,7 @@ fn serial() -> [u8; 16] {
     serial
 }
 
-fn parse_sans(sans: &[String]) -> Result<Vec<SanType>, Error> {
+pub(super) fn parse_sans(sans: &[String]) -> Result<Vec<SanType>, Error> {
     let unique: BTreeSet<&str> = sans.iter().map(String::as_str).collect();
     unique
         .into_iter()

@@ -39,6 +39,16 @@ pub struct NodeTls {
     pub key_pem: String,
 }
 
+impl NodeTls {
+    /// Checks the certificates as the start of a node does.
+    ///
+    /// # Errors
+    /// The certificates are invalid, or belong to another node.
+    pub fn check(self, node_id: u64) -> Result<(), OpenError> {
+        Identity::new(node_id, watch::channel(Arc::new(self)).1).map(drop)
+    }
+}
+
 impl fmt::Debug for NodeTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeTls").field("cert_pem", &self.cert_pem).finish_non_exhaustive()

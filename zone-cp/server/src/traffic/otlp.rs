@@ -56,7 +56,22 @@ pub struct Exporter {
     has_http_names: bool,
 }
 
+fn read_ca(settings: &Otlp) -> anyhow::Result<Option<String>> {
+    settings.ca_file.as_deref().map(tls::read_pem).transpose().context(CA_FILE)
+}
+
+/// The name of the setting, for error messages.
+const CA_FILE: &str = "traffic.otlp.ca_file";
+
 impl Exporter {
+    /// Reads the file that [`Exporter::new`] would read.
+    pub(crate) fn check(settings: &Otlp) -> anyhow::Result<()> {
+        if settings.url().map_err(anyhow::Error::msg)?.is_some() {
+            tls::public_client_config(read_ca(settings)?.as_ref().map(String::as_bytes)).context(CA_FILE)?;
+        }
+        Ok(())
+    }
+
     /// Creates the exporter, or returns `None` if the settings name no collector.
     ///
     /// # Errors
@@ -65,13 +80,7 @@ impl Exporter {
         let Some(url) = settings.url().map_err(anyhow::Error::msg)? else {
             return Ok(None);
         };
-        let ca = settings
-            .ca_file
-            .as_deref()
-            .map(tls::read_pem)
-            .transpose()
-            .context("traffic.otlp.ca_file")?;
-        let trust = tls::public_client_config(ca.as_ref().map(AsRef::as_ref)).context("traffic.otlp.ca_file")?;
+        let trust = tls::public_client_config(read_ca(settings)?.as_ref().map(String::as_bytes)).context(CA_FILE)?;
         let mut headers = settings.header_map().map_err(anyhow::Error::msg)?;
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
         Ok(Some(Self {
