@@ -28,6 +28,9 @@ pub struct InEffect {
     pub waiting_for: Vec<String>,
     /// The zones that cannot say what their proxies run, such as offline zones and zones of an older version.
     pub unknown: Vec<Missing>,
+    /// A sentence for each resource of the revision that a zone refuses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refusals: Vec<String>,
     /// For each zone, the proxies that the change may affect, but that cannot be asked. They are not in `affected`. Releases before 0.6
     /// lack this field.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,7 +60,7 @@ impl InEffect {
 
     /// Whether a zone or a proxy is known to lack the change.
     pub fn is_late(&self) -> bool {
-        self.running < self.affected || !self.waiting_for.is_empty()
+        self.running < self.affected || !self.waiting_for.is_empty() || !self.refusals.is_empty()
     }
 
     /// Whether a zone or a proxy lacks the change, and may still get it. A proxy that refuses the change will not.
@@ -114,6 +117,7 @@ impl InEffect {
                 .iter()
                 .map(|zone| format!("zone {zone} has not confirmed the change yet")),
         );
+        problems.extend(self.refusals.iter().cloned());
         let lagging = self
             .zones
             .iter()

@@ -9,7 +9,7 @@ use ursa_model::{
     Kind, Resource, ResourceKey, Timestamp,
     kind::{
         rollout::{self, Phase, Rollout, RolloutStatus, Wave, percent_in},
-        zone_insight::ZoneInsight,
+        zone_insight::{RefusedResource, ZoneInsight},
     },
 };
 use ursa_questions::upgrade::is_machine;
@@ -117,11 +117,19 @@ impl Active {
         older.find_map(|other| Some(other.conflict_message(&self.keys().find(|key| other.changes(key))?)))
     }
 
-    /// The zones of the current wave that have not received the changes yet. An offline zone is included only if the wave lists that zone
+    /// The zones of the current wave that have not received the changes yet, or refuse one. An offline zone is included only if the wave lists that zone
     /// explicitly.
     pub(crate) fn waiting_for(&self, catalog: &Catalog) -> Vec<String> {
         let named = self.wave().map(|wave| wave.zones.clone()).unwrap_or_default();
         let history = catalog.durable.history_id().to_string();
+        let is_changed = |one: &RefusedResource| {
+            let key = one
+                .kind
+                .parse()
+                .ok()
+                .and_then(|kind| ResourceKey::new(kind, &one.mesh, &one.name).ok());
+            key.is_some_and(|key| self.changes(&key))
+        };
         let lacks = |zone: &str| {
             let key = ResourceKey::new(Kind::ZoneInsight, "", zone).ok();
             let insight: ZoneInsight = key.and_then(|key| catalog.get(&key)?.spec().ok()).unwrap_or_default();
@@ -131,7 +139,7 @@ impl Active {
                 None => false,
                 Some(progress) => {
                     let stored = progress.stored.as_ref().and_then(|stored| stored.parse::<u64>().ok());
-                    progress.history != history || stored < Some(self.resource.mod_revision)
+                    progress.history != history || stored < Some(self.resource.mod_revision) || progress.refused.iter().any(is_changed)
                 }
             }
         };

@@ -91,10 +91,26 @@ pub(crate) async fn run_sender<T: Send>(
     let mut retry: Option<Deadline> = None;
     let mut heartbeat = Deadline::after(HEARTBEAT);
     let mut events: VecDeque<sender::Event> = first.into_iter().map(sender::Event::Request).collect();
+    let mut refusing = (Vec::new(), false);
     sender.pace();
     loop {
         for event in events.drain(..) {
-            for action in sender.handle(event) {
+            let actions = sender.handle(event);
+            // Report refusals first, so that nobody takes a stored revision for complete while a part of it is refused.
+            let is_nack = |action: &sender::Action| matches!(action, sender::Action::Report(sender::Report::Nacked { .. }));
+            if !refusing.0.is_empty() || actions.iter().any(is_nack) {
+                let mut all = sender.refused_own();
+                let now = (
+                    Vec::from_iter(all.by_ref().take(sender::MAX_REPORTED).cloned()),
+                    all.next().is_some(),
+                );
+                if now != refusing {
+                    refusing = now.clone();
+                    let (resources, has_more) = now;
+                    observe(sender::Report::Refusing { resources, has_more });
+                }
+            }
+            for action in actions {
                 match action {
                     sender::Action::Send(message) => queue.push_back(Item::Message(message)),
                     sender::Action::Report(report @ (sender::Report::Sent { .. } | sender::Report::SentUpTo(_))) => {

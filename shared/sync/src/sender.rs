@@ -28,7 +28,7 @@ use std::{
     sync::Arc,
 };
 
-use ursa_model::{Kind, wire};
+use ursa_model::{Kind, ResourceKey, wire};
 use ursa_proto::discovery::{ControlPlane, DeltaDiscoveryRequest, DeltaDiscoveryResponse, Resource};
 use ursa_state::GlobalRevision;
 
@@ -54,6 +54,8 @@ pub const MAX_ROUNDS: usize = 8;
 pub const CHUNK_BYTES: usize = 64 * 1024;
 /// Maximum bytes of resources in one response to an unmodified Kuma peer, which accepts messages of up to [`MAX_MESSAGE_BYTES`].
 pub const STOCK_BYTES: usize = MAX_MESSAGE_BYTES - 64 * 1024;
+/// Maximum number of resources in a [`Report::Refusing`].
+pub const MAX_REPORTED: usize = 64;
 /// Maximum length of a stored NACK text.
 const MAX_TEXT: usize = 4096;
 /// Maximum number of unknown type names that are remembered. Each name is reported only once.
@@ -92,6 +94,8 @@ pub enum Report {
     Acked { kind: Kind },
     /// The peer refused a response. `names` lists the refused resources, and is empty if they are not known yet.
     Nacked { kind: Kind, names: Vec<String>, text: String },
+    /// The set of refused resources has changed. This has the first [`MAX_REPORTED`] of [`Sender::refused_own`], and whether there are more.
+    Refusing { resources: Vec<ResourceKey>, has_more: bool },
     /// Everything up to this revision was sent.
     SentUpTo(GlobalRevision),
     /// The peer has stored everything up to this revision.
@@ -247,6 +251,17 @@ impl Sender {
         self.types
             .iter()
             .flat_map(|(kind, t)| t.refused.iter().map(move |(name, r)| (*kind, name.as_ref(), r)))
+    }
+
+    /// Returns the keys of the resources that the peer currently rejects, except those that are only passed on from other zones.
+    pub fn refused_own(&self) -> impl Iterator<Item = &ResourceKey> {
+        self.types.iter().flat_map(|(kind, state)| {
+            let sent = state
+                .refused
+                .keys()
+                .filter_map(move |name| state.sent.as_ref()?.get(&(*kind, name.clone())));
+            sent.filter(|entry| entry.from.is_none()).map(|entry| &entry.source)
+        })
     }
 
     /// Number of unanswered responses of a type.

@@ -58,6 +58,25 @@ pub struct UrsaProgress {
     /// The zone says that it has stored everything up to this revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored: Option<String>,
+    /// The first resources of the global control plane that the zone refuses now. `stored` does not cover them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<RefusedResource>,
+    /// Whether the zone refuses more resources than `refused` lists.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_more: bool,
+}
+
+/// A resource of the global control plane that a zone refuses to store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RefusedResource {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub mesh: String,
+    /// The resource's name. Empty for a kind that only administrators may read.
+    pub name: String,
+    /// The revision that has written the resource.
+    pub revision: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

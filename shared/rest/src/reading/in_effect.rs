@@ -1,6 +1,6 @@
 //! Asks the zones which of their proxies run a revision, and waits until all do.
 //!
-//! A zone that cannot answer is listed as unknown, and is not waited for. It never counts as running the revision.
+//! A zone that gives no answer is listed as unknown, and never counts as running the revision. It is waited for only if it could answer.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use ursa_runtime::{Backoff, lease::Deadline};
 use ursa_state::GlobalRevision;
 use ursa_traffic::picture::{Missing, MissingCause};
 
-use super::stored::until_stored;
+use super::stored::{knows_its_proxies, until_stored};
 use crate::routing::Call;
 
 /// The response header of a write that waited for proxies. It is `true` if all affected proxies run the change, and `false` if one does
@@ -34,6 +34,17 @@ pub(crate) enum Changes {
     UpTo(GlobalRevision),
 }
 
+impl Changes {
+    /// Returns a sentence for each resource of one revision that a zone refuses. The refusal of an unrelated resource fails no wait.
+    pub(crate) fn refusals(self, zones: &[ZoneState]) -> Vec<String> {
+        let Self::Of(wanted) = self else { return Vec::new() };
+        zones
+            .iter()
+            .flat_map(|zone| zone.refusals(|one| one.revision == wanted.revision))
+            .collect()
+    }
+}
+
 /// Waits up to `time` until every connected proxy runs the changes, or refuses them. Cancel-safe.
 pub(crate) async fn until_run(call: &Call, changes: Changes, time: Duration) -> InEffect {
     let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
@@ -46,11 +57,24 @@ pub(crate) async fn until_run(call: &Call, changes: Changes, time: Duration) -> 
             false => Vec::new(),
         };
         let mut answer = ask(call, changes, &stored, deadline.remaining()).await;
+        if !time.is_zero() {
+            let observed = call.api().backend.observed().borrow().clone();
+            await_silent(&mut answer, |zone| knows_its_proxies(&observed, zone));
+        }
         answer.keep_waiting(&earlier);
         if !answer.is_pending() || deadline.has_passed() || !pause.wait(&call.ending.0).await {
             return answer;
         }
         earlier = answer;
+    }
+}
+
+/// Waits for each zone that has not answered although it `can_answer`, for example after a timeout.
+fn await_silent(answer: &mut InEffect, can_answer: impl Fn(&str) -> bool) {
+    for Missing { zone, .. } in &answer.unknown {
+        if can_answer(zone) && !answer.waiting_for.contains(zone) {
+            answer.waiting_for.push(zone.clone());
+        }
     }
 }
 
@@ -73,15 +97,17 @@ async fn ask(call: &Call, changes: Changes, stored: &[ZoneState], wait: Duration
     let disabled: Vec<&str> = disabled.map(|zone| zone.name()).collect();
     survey.zones.retain(|one| !disabled.contains(&one.zone.as_str()));
     survey.missing.retain(|one| !disabled.contains(&one.zone.as_str()));
-    combine(wanted, stored, survey)
+    combine(changes, stored, survey)
 }
 
 /// Adds up the zones' answers. `stored` says which zones had the revision before they were asked.
-fn combine(wanted: GlobalRevision, stored: &[ZoneState], survey: Survey<ZoneProxies>) -> InEffect {
+fn combine(changes: Changes, stored: &[ZoneState], survey: Survey<ZoneProxies>) -> InEffect {
+    let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
     let mut all = InEffect {
         history: wanted.history.to_string(),
         revision: wanted.revision,
         zones: survey.zones,
+        refusals: changes.refusals(stored),
         ..InEffect::default()
     };
     let state = |zone: &str| stored.iter().find(|state| state.name == zone);
@@ -141,7 +167,7 @@ mod tests {
             Err(why) => missing.push(why.of_zone("west".to_owned())),
         }
         let all = combine(
-            GlobalRevision::default(),
+            Changes::Of(GlobalRevision::default()),
             &[zone("east", true, true), zone("west", online, applied)],
             Survey { zones, missing },
         );
@@ -168,6 +194,37 @@ mod tests {
                     is_pending
                 )
             );
+        }
+    }
+
+    #[test]
+    fn refused_resource_is_not_in_effect_but_fails_no_other_revision() {
+        let refused = json!([{"type": "MeshTimeout", "mesh": "m", "name": "a", "revision": 7}]);
+        let zones: Vec<ZoneState> = serde_json::from_value(json!([{"name": "east", "applied": true, "refused": refused}])).unwrap();
+        let of = |revision| {
+            combine(
+                Changes::Of(GlobalRevision {
+                    revision,
+                    ..GlobalRevision::default()
+                }),
+                &zones,
+                Survey::default(),
+            )
+        };
+        assert_eq!((header(&of(7)), of(7).is_pending()), (HeaderValue::from_static("false"), false));
+        assert_eq!(of(7).problems(), ["zone east refuses MeshTimeout m/a"]);
+        assert!(of(8).in_effect);
+    }
+
+    #[test]
+    fn silent_zone_is_awaited_only_if_it_can_answer() {
+        for can_answer in [true, false] {
+            let mut answer = InEffect {
+                unknown: vec![Missing::new("west", "it did not answer")],
+                ..InEffect::default()
+            };
+            await_silent(&mut answer, |_| can_answer);
+            assert_eq!(answer.is_pending(), can_answer);
         }
     }
 }

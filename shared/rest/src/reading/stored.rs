@@ -5,10 +5,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ursa_api::applied::ZoneState;
+use ursa_api::{
+    applied::{ZoneRefusal, ZoneState},
+    history::Name,
+};
 use ursa_model::{
     Kind, Resource, ResourceKey,
-    kind::{zone::Zone, zone_insight::ZoneInsight},
+    kind::{
+        zone::Zone,
+        zone_insight::{RefusedResource, ZoneInsight},
+    },
+    release::Release,
 };
 use ursa_runtime::lease::within;
 use ursa_state::{Catalog, GlobalRevision, ObservedView};
@@ -34,9 +41,31 @@ pub(crate) fn zones(catalog: &Catalog, observed: &ObservedView, wanted: GlobalRe
             sent: progress.and_then(|p| number(&p.sent)),
             stored,
             applied: stored.is_some_and(|s| s >= wanted.revision),
+            refused: progress.iter().flat_map(|p| &p.refused).cloned().map(refusal).collect(),
+            refuses_more: progress.is_some_and(|p| p.refuses_more),
         }
     })
     .collect()
+}
+
+fn refusal(
+    RefusedResource {
+        kind,
+        mesh,
+        name,
+        revision,
+    }: RefusedResource,
+) -> ZoneRefusal {
+    ZoneRefusal {
+        resource: Name { kind, mesh, name },
+        revision: revision.parse().unwrap_or(0),
+    }
+}
+
+/// Whether a zone is connected, and of a release that can say what its proxies run.
+pub(super) fn knows_its_proxies(observed: &ObservedView, zone: &str) -> bool {
+    let insight: ZoneInsight = insight(observed, zone).and_then(|i| i.spec().ok()).unwrap_or_default();
+    insight.is_online() && insight.release() >= Some(Release::V0_5)
 }
 
 /// Waits until every connected zone that reports progress has stored the revision `wanted`. The wait also ends after

@@ -96,7 +96,7 @@ impl Wait {
         let (zones, proxies) = join(zones, proxies).await;
         let mut headers = HeaderMap::new();
         if let Some(zones) = zones {
-            let (all_applied, behind) = report(&zones, wanted.revision);
+            let (all_applied, behind) = report(&zones, changes);
             headers.insert(APPLIED_HEADER, all_applied);
             warnings.extend(behind);
         }
@@ -108,12 +108,14 @@ impl Wait {
     }
 }
 
-/// The `ursa-applied` header value for a write, and a warning for each zone that is behind.
-fn report(zones: &[ZoneState], revision: u64) -> (HeaderValue, Vec<String>) {
+/// The `ursa-applied` header value for a write, and a warning for each zone that is behind or refuses the change.
+fn report(zones: &[ZoneState], changes: Changes) -> (HeaderValue, Vec<String>) {
+    let (Changes::Of(GlobalRevision { revision, .. }) | Changes::UpTo(GlobalRevision { revision, .. })) = changes;
     let behind: Vec<String> = zones
         .iter()
         .filter(|z| z.is_pending())
         .map(|z| format!("zone {} has not stored revision {revision} yet", z.name))
+        .chain(changes.refusals(zones))
         .collect();
     (HeaderValue::from_static(if behind.is_empty() { "true" } else { "false" }), behind)
 }

@@ -293,6 +293,30 @@ async fn a_wait_ends_with_the_server_and_claims_nothing() {
 }
 
 #[tokio::test]
+async fn write_is_not_applied_if_a_zone_refuses_it() {
+    let server = Server::global().await;
+    server.put("/zones/east", json!({"type": "Zone", "name": "east"})).await.is(201);
+    let view = server.memory.now().durable;
+    let refused = json!([{"type": "MeshTrafficPermission", "mesh": "default", "name": "p", "revision": (view.revision() + 1).to_string()}]);
+    let progress = json!({"history": view.history_id().to_string(), "stored": "1000", "refused": refused});
+    server.memory.observe([Observation::Put {
+        key: ResourceKey::new(Kind::ZoneInsight, "", "east").unwrap(),
+        labels: Default::default(),
+        spec: json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}], "ursaProgress": progress}).into(),
+        status: None,
+        owner: None,
+    }]);
+    let got = put_waiting(&server, "50s", "refused").await.is(201);
+    assert_eq!(got.header("ursa-applied"), "false");
+    assert!(
+        got.json()["warnings"]
+            .to_string()
+            .contains("zone east refuses MeshTrafficPermission default/p")
+    );
+    assert_eq!(put_waiting(&server, "50s", "other").await.is(200).header("ursa-applied"), "true");
+}
+
+#[tokio::test]
 async fn a_write_can_wait_for_the_zones() {
     let server = Server::global().await;
     for zone in ["east", "west", "stock", "away"] {

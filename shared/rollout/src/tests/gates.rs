@@ -372,3 +372,21 @@ fn a_bad_change_right_after_an_outage_is_rolled_back() {
         assert_eq!(status.phase, Phase::TakenBack, "{status:?}");
     }
 }
+
+#[test]
+fn wave_waits_for_a_zone_that_refuses_one_of_its_changes() {
+    let mesh = started(1, USUAL, USUAL);
+    let rollout = mesh.rollout().unwrap();
+    let changed = rollout.keys().next().unwrap();
+    for (name, waiting) in [(changed.name(), &["east"][..]), ("unrelated", &[])] {
+        let refused = serde_json::json!([{"type": changed.kind().name(), "mesh": changed.mesh(), "name": name}]);
+        let progress =
+            serde_json::json!({"history": mesh.catalog().durable.history_id().to_string(), "stored": "1000", "refused": refused});
+        let insight = serde_json::json!({"subscriptions": [{"connectTime": "2027-01-01T00:00:00Z"}], "ursaProgress": progress});
+        mesh.observe(
+            (super::mesh::key(ursa_model::Kind::ZoneInsight, "east"), ursa_model::Labels::new()),
+            insight,
+        );
+        assert_eq!(rollout.waiting_for(&mesh.catalog()), waiting);
+    }
+}

@@ -259,7 +259,7 @@ impl Mesh {
         assert!(self.apply(vec![Op::Put(Put { key, labels, ..service })]));
     }
 
-    fn observe(&self, (key, labels): (ResourceKey, Labels), spec: Value) {
+    pub(super) fn observe(&self, (key, labels): (ResourceKey, Labels), spec: Value) {
         let (status, owner) = (None, None);
         self.observed.apply(
             self.now(),

@@ -404,7 +404,7 @@ async fn up(session: &Session<'_>) -> String {
         sender::Report::StoredUpTo(at) => {
             stored.send_replace(Some(at));
         }
-        sender::Report::Acked { .. } | sender::Report::SentUpTo(_) => {}
+        sender::Report::Acked { .. } | sender::Report::Refusing { .. } | sender::Report::SentUpTo(_) => {}
         sender::Report::AskedAgain { kind } => {
             warn!(zone, type_url = %kind, "the global's content of this type differs: sending the complete set");
             metrics.differences.get_or_create(&Metrics::kind(zone, kind)).inc();

@@ -8,7 +8,10 @@ use tonic::{Status, Streaming};
 use tracing::{Instrument, info, info_span, warn};
 use ursa_model::{
     Kind, ResourceKey,
-    kind::{zone::Zone, zone_insight::ZoneInsight},
+    kind::{
+        zone::Zone,
+        zone_insight::{RefusedResource, ZoneInsight},
+    },
     labels,
 };
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
@@ -212,6 +215,17 @@ impl<'a> Connected<'a> {
                 warn!(type_url = %kind, resources = ?names, error = text, "the zone refused resources");
                 metrics.nacks.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
                 self.inner.insights.count(zone, kind, Count::Rejected);
+            }
+            Report::Refusing { resources, has_more } => {
+                let catalog = self.inner.parts.source.peek();
+                let refused = resources.iter().map(|key| RefusedResource {
+                    kind: key.kind().name().to_owned(),
+                    mesh: key.mesh().to_owned(),
+                    // Everybody may read a ZoneInsight.
+                    name: if key.kind().descriptor().admin_only { "" } else { key.name() }.to_owned(),
+                    revision: catalog.get(key).map(|stored| stored.mod_revision.to_string()).unwrap_or_default(),
+                });
+                self.inner.insights.refusing(zone, refused.collect(), has_more);
             }
             Report::SentUpTo(at) => {
                 self.inner

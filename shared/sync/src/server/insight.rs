@@ -10,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 use ursa_model::{
     Json, Kind, Labels, ResourceKey, Timestamp, ZoneName,
     kind::zone_insight::{
-        HealthCheck, KdsStats, KdsStream, KdsStreams, KdsSubscription, KdsSubscriptionStatus, KumaCpVersion, UrsaProgress, ZoneInsight,
-        ZoneVersion,
+        HealthCheck, KdsStats, KdsStream, KdsStreams, KdsSubscription, KdsSubscriptionStatus, KumaCpVersion, RefusedResource, UrsaProgress,
+        ZoneInsight, ZoneVersion,
     },
 };
 use ursa_runtime::lease::Deadline;
@@ -187,15 +187,20 @@ impl Insights {
             return;
         };
         let text = |at: Option<GlobalRevision>| at.filter(|at| at.history == history).map(|at| at.revision.to_string());
-        let shown = UrsaProgress {
-            history: history.to_string(),
-            sent: text(progress.sent),
-            stored: text(progress.stored),
-        };
+        let shown = (history.to_string(), text(progress.sent), text(progress.stored));
         self.change(zone, false, |z| {
             // A stock zone never reports what it has stored, so nothing is shown for it.
             if let Some(progress) = &mut z.insight.ursa_progress {
-                *progress = shown;
+                (progress.history, progress.sent, progress.stored) = shown;
+            }
+        });
+    }
+
+    /// Records the resources that the zone refuses now.
+    pub(super) fn refusing(&self, zone: &ZoneName, refused: Vec<RefusedResource>, has_more: bool) {
+        self.change(zone, false, |z| {
+            if let Some(progress) = &mut z.insight.ursa_progress {
+                (progress.refused, progress.refuses_more) = (refused, has_more);
             }
         });
     }

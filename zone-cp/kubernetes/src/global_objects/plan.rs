@@ -224,7 +224,7 @@ impl<'a> Planner<'a> {
             .global
             .zones
             .iter()
-            .filter(|zone| zone.stored.is_none_or(|revision| revision < stored.revision));
+            .filter(|zone| zone.stored < Some(stored.revision) || zone.refused.iter().any(|one| one.revision == stored.revision));
         let (pending, unknown): (Vec<_>, Vec<_>) = lacking.partition(|zone| zone.online && zone.reports);
         let names = |zones: Vec<&ursa_api::applied::ZoneState>| Vec::from_iter(zones.into_iter().map(|zone| zone.name.clone()));
         if !pending.is_empty() {

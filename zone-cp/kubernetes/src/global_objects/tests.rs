@@ -267,6 +267,9 @@ fn an_object_is_ready_when_the_connected_zones_have_it() {
     };
     model.global.zones = vec![zone("east", true, 1), zone("west", true, 0)];
     assert_eq!((model.settle(), model.reason("a")), (vec![], "WaitingForZones"));
+    model.global.zones[1].stored = Some(1);
+    model.global.zones[1].refused = serde_json::from_value(json!([{"revision": 1}])).unwrap();
+    assert_eq!((model.settle(), model.reason("a")), (vec![], "WaitingForZones"));
     model.global.zones[1].online = false;
     model.settle();
     assert!(matches!(&model.last.statuses[&key("a")].0, Progress::Ready { missing_in: Some(zones), .. } if *zones == ["west"]));

@@ -70,3 +70,21 @@ async fn the_global_records_that_it_refuses_a_resource_of_a_zone() {
     let (zone, message) = kept.0.lock().remove(0);
     assert!(zone == "west" && message.contains("MeshZoneAddress ingress-"), "{message}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn zone_insight_lists_a_refused_resource_until_it_is_corrected() {
+    let global = Global::start().await;
+    let west = Zone::start(&global, "west", 0xa1);
+    west.caught_up(&global).await;
+    let refused_after = async |spec: Value| {
+        global
+            .memory
+            .put(ursa_model::labels::Site::Global, Kind::MeshTrafficPermission, "default", "p", spec);
+        let revision = global.memory.view().revision().to_string();
+        let progress = || global.insight("west").ursa_progress.unwrap_or_default();
+        wait::until("the zone has the revision", async || progress().stored.as_ref() == Some(&revision)).await;
+        Vec::from_iter(progress().refused.into_iter().map(|one| (one.name, one.revision == revision)))
+    };
+    assert_eq!(refused_after(serde_json::json!({"rules": "none"})).await, [("p".to_owned(), true)]);
+    assert_eq!(refused_after(permission()).await, []);
+}
