@@ -19,7 +19,7 @@ use crate::system::{self, PROGRAMS, is_active, property};
 use crate::token::claims;
 use crate::units::{CONTROL_PLANE, DIAGNOSTICS, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT};
 use crate::upgrade::UNFINISHED;
-use crate::workload::{closed_ports, redirection_state};
+use crate::workload::{Closed, closed_ports, redirection_state};
 
 const REDIRECT: &str = "ursa-redirect.service";
 /// Minimum free disk space. With less, the store will soon refuse writes.
@@ -278,12 +278,7 @@ fn redirection(findings: &mut Findings, shown: Option<&Value>) {
 fn firewall(findings: &mut Findings, ports: &[u16], node: u64) {
     let nodes = Some(node::PORT).filter(|_| node > 0);
     let ports: Vec<u16> = ports.iter().copied().chain(nodes).collect();
-    for closed in closed_ports(&ports, &[]) {
-        findings.warning(
-            format!("the firewall, {}, does not let others reach port {}", closed.place, closed.port),
-            format!("{}; and keep that rule where the firewall has its others", closed.remedy),
-        );
-    }
+    closed(findings, closed_ports(&ports, &[]));
     // firewalld blocks every port that was not opened explicitly.
     if !system::succeeds("firewall-cmd", &["--state"]) {
         return;
@@ -296,6 +291,27 @@ fn firewall(findings: &mut Findings, ports: &[u16], node: u64) {
     }
 }
 
+fn closed(findings: &mut Findings, ports: std::result::Result<Vec<Closed>, String>) {
+    let ports = ports.inspect_err(|why| findings.warning(why, "check by hand that it lets others reach this machine"));
+    for closed in ports.into_iter().flatten() {
+        findings.warning(
+            format!("the firewall, {}, does not let others reach port {}", closed.place, closed.port),
+            format!("{}; and keep that rule where the firewall has its others", closed.remedy),
+        );
+    }
+}
+
+fn disk(findings: &mut Findings, free_mebibytes: Option<u64>) {
+    match free_mebibytes {
+        Some(free) if free < FREE_MEBIBYTES => findings.failure(
+            format!("/var/lib has {free} MiB left"),
+            "free some space: a full disk refuses writes",
+        ),
+        Some(free) => findings.ok(format!("/var/lib has {free} MiB left")),
+        None => findings.warning("the free space of /var/lib was not checked", "df -m /var/lib"),
+    }
+}
+
 fn machine(findings: &mut Findings) {
     if Path::new(UNFINISHED).exists() {
         match try_exclusive() {
@@ -303,14 +319,7 @@ fn machine(findings: &mut Findings) {
             _ => findings.failure("an upgrade was interrupted", "ursactl vm rollback"),
         }
     }
-    match system::free_mebibytes("/var/lib") {
-        Some(free) if free < FREE_MEBIBYTES => findings.failure(
-            format!("/var/lib has {free} MiB left"),
-            "free some space: a full disk refuses writes",
-        ),
-        Some(free) => findings.ok(format!("/var/lib has {free} MiB left")),
-        None => {}
-    }
+    disk(findings, system::free_mebibytes("/var/lib"));
     let clock = system::run("timedatectl", &["show", "--value", "--property", "NTPSynchronized"]);
     if clock.is_ok_and(|state| state.trim() == "no") && !Path::new("/run/systemd/container").exists() {
         findings.warning(
@@ -343,5 +352,14 @@ mod tests {
         let states: Vec<State> = findings.0.iter().map(|finding| finding.state).collect();
         assert_eq!((states.first(), states.last()), (Some(&State::Failure), Some(&State::Warning)));
         assert!(print_findings(&findings.0, Output::Json).is_err());
+    }
+
+    #[test]
+    fn check_that_could_not_run_is_a_warning() {
+        let mut findings = Findings::default();
+        closed(&mut findings, Ok(Vec::new()));
+        closed(&mut findings, Err("the firewall was not checked".to_owned()));
+        disk(&mut findings, None);
+        assert_eq!(Vec::from_iter(findings.0.iter().map(|finding| finding.state)), [State::Warning; 2]);
     }
 }

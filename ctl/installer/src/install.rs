@@ -375,6 +375,7 @@ fn workload(arguments: &Install, mut record: Record, token: &Token) -> Result<()
         record.address = own_address(arguments.address, &record, &issuer.address)?.to_string();
     }
     if arguments.dry_run {
+        choose(&record, &token.name, mesh, &arguments.service, arguments.force)?;
         println!(
             "The workload {} of this machine, {}, would join the mesh {mesh}.",
             token.name, record.address

@@ -120,6 +120,7 @@ pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &Service, f
     redirect(&with(record, &workload), &["--dry-run"]).map_err(InstallError::before_any_change)?;
     let sidecar = workload.redirect_ports().0;
     let closed = closed_ports(&[], Some(sidecar).filter(|_| !workload.ports.is_empty()).as_slice());
+    let closed = closed.inspect_err(|why| eprintln!("warning: {why}")).unwrap_or_default();
     if let Some(Closed { place, remedy, .. }) = closed.into_iter().next() {
         return Err(InstallError::refused(format!(
             "the firewall of this machine, {place}, would drop the calls to {name}: it sees redirected connections at port {sidecar}. Let them in, here \
@@ -350,16 +351,15 @@ pub(crate) struct Closed {
 }
 
 /// Returns the ports that the firewall blocks. `direct` are ports that programs listen on, and `redirected` are the sidecars' inbound ports.
-pub(crate) fn closed_ports(direct: &[u16], redirected: &[u16]) -> Vec<Closed> {
+pub(crate) fn closed_ports(direct: &[u16], redirected: &[u16]) -> std::result::Result<Vec<Closed>, String> {
     let mut words = vec!["transparent-proxy".to_owned(), "closed".to_owned()];
     words.extend(redirected.iter().map(|port| format!("--redirected={port}")));
     words.extend(direct.iter().map(u16::to_string));
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let closed = system::run(&format!("{PROGRAMS}/dataplane"), &words);
-    closed
-        .ok()
-        .and_then(|closed| serde_json::from_str(&closed).ok())
-        .unwrap_or_default()
+    let closed = closed.map_err(|error| error.to_string());
+    let closed = closed.and_then(|closed| serde_json::from_str(&closed).map_err(|error| error.to_string()));
+    closed.map_err(|why| format!("the firewall was not checked: {why}"))
 }
 
 /// Returns the output of `dataplane transparent-proxy show`, or `None` if there is none.
