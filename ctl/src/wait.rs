@@ -1,7 +1,8 @@
 //! Waits until the zones have a change and their proxies run it, and shows the progress. It long-polls the control plane.
 use std::time::Duration;
 
-use ursa_api::applied::{Applied, ZoneState};
+use ursa_api::applied::{Applied, ZoneRefusal, ZoneState};
+use ursa_api::history::Name;
 use ursa_api::in_effect::InEffect;
 use ursa_ctl_client::client::{Answer, Client, runtime, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
@@ -9,30 +10,50 @@ use ursa_runtime::lease::Deadline;
 use ursa_traffic::verdict::Assessment;
 
 use crate::kinds::part;
-use crate::terminal::{Progress, line, note};
+use crate::terminal::{Progress, line, note, warn};
 
 /// Duration of one long poll. The progress line is updated after each poll.
 const STEP: Duration = Duration::from_secs(2);
 /// Maximum length of a [`Scope`] in a URL, in bytes. With a longer one, all proxies count.
 const MAX_SCOPE: usize = 7000;
 
-/// Says which disconnected proxies a command waits for, if it has not made exactly one revision. By default it waits for all.
+/// Says what a command waits for, if it has not made exactly one revision.
 #[derive(Default)]
-pub(crate) struct Scope(String);
+pub(crate) struct Scope {
+    /// Selects the disconnected proxies to wait for. If it is empty, all count.
+    query: String,
+    /// The command's resources. The wait fails if a zone refuses one.
+    resources: Vec<Name>,
+}
 
 impl Scope {
     /// Selects the proxies that these resources may affect. Each has its type, mesh and name.
     pub(crate) fn resources<'a>(all: impl Iterator<Item = [&'a str; 3]>) -> Self {
-        let list = Vec::from_iter(all.map(|key| key.map(part).join("/"))).join(",");
-        match list.len() {
-            1..=MAX_SCOPE => Self(format!("resources={list}&")),
-            _ => Self::default(),
+        let all = Vec::from_iter(all);
+        let list = Vec::from_iter(all.iter().map(|key| key.map(part).join("/"))).join(",");
+        let query = match list.len() {
+            1..=MAX_SCOPE => format!("resources={list}&"),
+            _ => String::new(),
+        };
+        let names = all.iter().map(|key| key.map(str::to_owned));
+        let resources = names.map(|[kind, mesh, name]| Name { kind, mesh, name }).collect();
+        Self { query, resources }
+    }
+
+    /// Selects all proxies, and keeps the resources.
+    pub(crate) fn with_all_proxies(self) -> Self {
+        Self {
+            query: String::new(),
+            ..self
         }
     }
 
     /// Selects the Pods of a namespace.
     pub(crate) fn namespace(name: &str) -> Self {
-        Self(format!("namespace={}&", part(name)))
+        Self {
+            query: format!("namespace={}&", part(name)),
+            resources: Vec::new(),
+        }
     }
 }
 
@@ -75,11 +96,7 @@ pub(crate) fn duration(text: &str) -> std::result::Result<Duration, String> {
 impl Wait {
     /// With `--wait`, waits for the revision that `change` has made.
     pub(crate) fn after(&self, client: &mut Client, change: &Answer) -> Result<()> {
-        self.for_revision(
-            client,
-            &format!("revision={}&history={}&", change.revision, part(&change.history)),
-            "",
-        )
+        self.after_writes(client, 1, change)
     }
 
     /// With `--wait`, waits for the writes of a command. `last` is the answer to the last of its `count` writes. Unless there is exactly
@@ -90,31 +107,49 @@ impl Wait {
 
     /// Like [`Wait::after_writes`], but does not wait for disconnected proxies outside of `scope`.
     pub(crate) fn after_writes_in(&self, client: &mut Client, count: usize, last: &Answer, scope: &Scope) -> Result<()> {
-        match count {
-            1 => self.after(client, last),
-            _ => self.for_revision(client, "", &scope.0),
-        }
-    }
-
-    /// Waits for the revision that the query parameters in `revision` name, or for the newest.
-    fn for_revision(&self, client: &mut Client, revision: &str, scope: &str) -> Result<()> {
         let Some(until) = self.wait else { return Ok(()) };
         let deadline = Deadline::after(self.timeout);
-        let has_zones = for_zones(client, revision, deadline, until)?;
+        let (revision, query) = match count {
+            1 => (format!("revision={}&history={}&", last.revision, part(&last.history)), ""),
+            _ => (String::new(), scope.query.as_str()),
+        };
+        let zones = for_zones(client, &revision, deadline, until)?;
+        let is_own = |refusal: &ZoneRefusal| {
+            (last.revision > 0 && refusal.revision == last.revision) || scope.resources.iter().any(|one| refusal.may_be(one))
+        };
+        if let Some(applied) = &zones {
+            require_accepted(&applied.zones, is_own)?;
+            told(&applied.zones, applied.revision);
+        }
+        let has_zones = zones.is_some();
         if until == Until::Zones {
             let message = "the change is made, but this control plane has no zones to wait for: leave out `zones` after --wait";
             return has_zones.then_some(()).ok_or_else(|| Error::new(Exit::NotFound, message));
         }
-        if for_proxies(client, revision, scope, deadline, until)? {
+        if for_proxies(client, &revision, query, deadline, until)? {
             return Ok(());
         }
-        let message = "What the proxies run is not known: the control plane is Kuma, or of an earlier version";
-        match has_zones && until != Until::All {
-            true => note(&format!("{message}.")),
-            false => return Err(Error::new(Exit::NotFound, format!("the change is made. {message}"))),
-        }
-        Ok(())
+        let advice = if has_zones { ". Use --wait=zones there" } else { "" };
+        let message = "the change is made. What the proxies run is not known: the control plane is Kuma, or of an earlier version";
+        Err(Error::new(Exit::NotFound, format!("{message}{advice}")))
     }
+}
+
+/// Fails if a zone refuses one of the command's own resources. Other refusals cause only warnings.
+fn require_accepted(zones: &[ZoneState], is_own: impl Fn(&ZoneRefusal) -> bool) -> Result<()> {
+    let own = Vec::from_iter(zones.iter().flat_map(|zone| zone.refusals(&is_own)));
+    if own.is_empty() {
+        zones
+            .iter()
+            .flat_map(|zone| zone.refusals(|_| true))
+            .for_each(|other| warn(&line(&other)));
+        return Ok(());
+    }
+    let advice = "The log of the global control plane says why. Correct the resource, or upgrade the zone";
+    Err(Error::new(
+        Exit::Late,
+        format!("the change is stored, but {}. {advice}", line(&own.join("; "))),
+    ))
 }
 
 /// Long-polls a route once. Returns `None` if the control plane does not have the route.
@@ -131,26 +166,29 @@ fn pause(deadline: Deadline) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the connected zones have stored a revision. Returns `false` if the control plane is not Ursa's global control plane.
+/// Waits until the connected zones have stored a revision. Returns `None` if the control plane is not Ursa's global control plane.
 ///
 /// A wait for the proxies also goes on for a zone that disconnects meanwhile, because its proxies keep serving calls without the change.
-fn for_zones(client: &mut Client, revision: &str, deadline: Deadline, until: Until) -> Result<bool> {
+/// While no zone is connected, nothing can be checked, so it waits for the first one.
+fn for_zones(client: &mut Client, revision: &str, deadline: Deadline, until: Until) -> Result<Option<Applied>> {
     let (mut progress, mut awaited) = (Progress::default(), Vec::new());
     loop {
-        let Some(Applied { zones, revision, .. }) = poll(client, "/zones/_applied", revision, deadline)? else {
-            return Ok(false);
+        let Some(applied) = poll::<Applied>(client, "/zones/_applied", revision, deadline)? else {
+            return Ok(None);
         };
+        let (zones, revision) = (&applied.zones, applied.revision);
         let has_left = |zone: &ZoneState| until != Until::Zones && !zone.applied && awaited.contains(&zone.name);
         awaited = Vec::from_iter(
-            names(&zones, |zone| zone.is_pending() || has_left(zone))
+            names(zones, |zone| zone.is_pending() || has_left(zone))
                 .into_iter()
                 .map(str::to_owned),
         );
-        let behind = awaited.join(", ");
+        let behind = match zones.iter().any(|zone| zone.online || zone.applied) {
+            true => awaited.join(", "),
+            false => names(zones, |_| true).join(", "),
+        };
         if behind.is_empty() {
-            drop(progress);
-            told(&zones, revision);
-            return Ok(true);
+            return Ok(Some(applied));
         }
         if deadline.has_passed() {
             let message = format!("revision {revision} is not in {behind} yet; delivery continues in the background");
@@ -226,7 +264,7 @@ fn names(zones: &[ZoneState], which: impl Fn(&ZoneState) -> bool) -> Vec<&str> {
 fn told(zones: &[ZoneState], revision: u64) {
     let applied = names(zones, |zone| zone.applied);
     note(&match applied.as_slice() {
-        [] => format!("Revision {revision} is in no zone: none is connected."),
+        [] => format!("Revision {revision} is not known to be in any zone."),
         zones => format!("Revision {revision} is in {}.", zones.join(", ")),
     });
     let offline = names(zones, |zone| !zone.online && !zone.applied);

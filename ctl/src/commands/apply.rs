@@ -123,12 +123,12 @@ struct Steps {
     all: Vec<Step>,
     /// The resources that `--prune` deletes.
     pruned: Vec<Pruned>,
-    /// The result of a dry run. `None` if the control plane does not support dry runs, or the user may not request one.
+    /// The result of a dry run. `None` if there was nothing to ask about.
     preview: Option<Result<Value>>,
 }
 
 /// Compares the files with the stored resources, using a dry run at the control plane. With `is_dry`, that dry run also includes new
-/// resources, to get their warnings. With `force`, an active rollout does not make it fail.
+/// resources and deletions. With `force`, an active rollout does not make it fail.
 fn steps(client: &mut Client, files: &Files, set: &Set, mesh: &str, is_dry: bool, force: bool) -> Result<Steps> {
     if files.files.is_empty() {
         return Err(Error::usage("name the files: -f FILE, a folder, or - for standard input"));
@@ -156,7 +156,7 @@ fn steps(client: &mut Client, files: &Files, set: &Set, mesh: &str, is_dry: bool
     let asked = all
         .iter_mut()
         .filter(|step| step.needs_write() && (is_dry || step.before.is_some()));
-    let preview = preview(client, asked.collect(), force)?;
+    let preview = preview(client, asked.collect(), if is_dry { &pruned } else { &[] }, force)?;
     Ok(Steps { all, pruned, preview })
 }
 
@@ -189,19 +189,21 @@ pub(super) fn and_force(force: bool) -> &'static str {
     if force { "&force=true" } else { "" }
 }
 
-/// Asks the control plane for a dry run of the documents.
-fn preview(client: &mut Client, mut asked: Vec<&mut Step>, force: bool) -> Result<Option<Result<Value>>> {
-    if asked.is_empty() {
+/// The error of a dry run at a control plane that has none. The command has then only compared its input with the stored resources.
+pub(super) fn no_dry_runs() -> Error {
+    Error::failed("this control plane has no dry runs, so it is not known whether it would accept this, or what else it would change")
+}
+
+/// Asks the control plane for a dry run of the documents and the deletions. If it refuses, the documents stay as they were written.
+fn preview(client: &mut Client, mut asked: Vec<&mut Step>, delete: &[Pruned], force: bool) -> Result<Option<Result<Value>>> {
+    if asked.is_empty() && delete.is_empty() {
         return Ok(None);
     }
-    let documents: Vec<&Value> = asked.iter().map(|step| &step.document.value).collect();
+    let put = Vec::from_iter(asked.iter().map(|step| &step.document));
     let path = format!("/changesets?dryRun=true{}", and_force(force));
-    let answer = match client.call(Method::POST, &path, Some(&json!(documents))) {
+    let answer = match client.call(Method::POST, &path, Some(&Changes { put: &put, delete }.body())) {
         Ok(answer) => answer.body,
-        // The control plane has no dry runs, or this user may not request one, such as a read-only user. Compare the files as written,
-        // without the control plane's normalization.
-        Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Denied) => return Ok(None),
-        Err(error) if error.exit() == Exit::Failed => return Ok(Some(Err(error))),
+        Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Denied | Exit::Failed) => return Ok(Some(Err(error))),
         Err(error) => return Err(error),
     };
     let changes = typed::<ChangesetResult>(&answer)?.changes;
@@ -227,8 +229,11 @@ impl Apply {
             preview,
         } = steps(&mut client, &self.files, &self.set, &mesh, is_dry, self.waves.force)?;
         // Report the preview's errors and warnings only in a dry run. Otherwise the real write reports them.
-        if let Some(preview) = preview.filter(|_| is_dry) {
-            warnings(&preview?);
+        let mut failed = Vec::new();
+        match preview.filter(|_| is_dry) {
+            Some(Err(error)) if error.exit() == Exit::NotFound => failed.push(no_dry_runs()),
+            Some(preview) => warnings(&preview?),
+            None => {}
         }
         let new: Vec<&Document> = steps.iter().filter(|step| step.needs_write()).map(|step| &step.document).collect();
         for document in &new {
@@ -243,11 +248,10 @@ impl Apply {
             request["plan"] = json!(self.plan);
             return self.waves.start(&mut client, if first.is_empty() { &mesh } else { first }, request);
         }
-        let dependents = unless_dry(dependents(&mut client, &pruned, self.waves.force), is_dry)?;
+        let dependents = dependents(&mut client, &pruned, self.waves.force)?;
         let together = if is_dry { None } else { self.together(&mut client, &changes)? };
         let is_written = together.is_some();
         let mut last = together.unwrap_or_default();
-        let mut failed = Vec::new();
         let all = steps.len();
         for step in &steps {
             // The control plane has warned already if the document was in a dry run's preview.
@@ -294,11 +298,9 @@ impl Apply {
         if !is_dry && (last.revision > 0 || failed.is_empty()) {
             let writes = if is_written { 1 } else { new.len() };
             let documents = steps.iter().map(|step| &step.document);
+            let scope = Scope::resources(documents.map(|one| [one.kind.name.as_str(), &one.mesh, &one.name]));
             // The files do not name what an earlier attempt has pruned.
-            let scope = match self.set.prune {
-                true => Scope::default(),
-                false => Scope::resources(documents.map(|one| [one.kind.name.as_str(), &one.mesh, &one.name])),
-            };
+            let scope = if self.set.prune { scope.with_all_proxies() } else { scope };
             self.wait.after_writes_in(&mut client, writes, &last, &scope)?;
         }
         match failed.as_slice() {
@@ -479,7 +481,10 @@ impl Diff {
                 }
             }
             if let Some(Err(refusal)) = preview {
-                warn(&format!("the control plane would refuse it: {refusal}"));
+                warn(&match refusal.exit() {
+                    Exit::Failed => format!("the control plane would refuse it: {refusal}"),
+                    _ => format!("the files are compared as written, and are not validated: {refusal}"),
+                });
             }
             for step in all.iter().filter(|step| !step.is_same()) {
                 out += &format!("{}\n{}", paint.paint(Colour::Bold, &step.title()), step.difference(paint)?);

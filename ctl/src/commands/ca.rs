@@ -166,7 +166,14 @@ impl Rotate {
         let body = json!({"without": without, "ignoreOfflineProxies": self.ignore_offline_proxies, "dryRun": self.dry_run});
         let answer = client.call(Method::POST, &rotation_path(&mesh, &self.identity), Some(&body))?.body;
         if self.dry_run {
-            let waits = typed::<Obstacles>(&answer)?.waits_for;
+            let Obstacles {
+                dry_run, waits_for: waits, ..
+            } = typed(&answer)?;
+            if !dry_run {
+                return Err(Error::failed(
+                    "the control plane has not answered with a dry run: see `ursactl ca status`",
+                ));
+            }
             return print(&match waits.is_empty() {
                 true => "Nothing blocks a rotation.\n".to_owned(),
                 false => safe(&format!("A rotation would wait:\n  {}\n", waits.join("\n  "))),

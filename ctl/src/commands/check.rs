@@ -114,6 +114,11 @@ const OLDER_PATHS: [&str; 13] = [
     clocks::EVENTS,
 ];
 
+/// Whether an earlier release may answer with "bad request" because it lacks the path, such as a newer reason of events.
+fn may_be_unknown(path: &str, has_report: bool) -> bool {
+    (OLDER_PATHS.contains(&path) && path != "/dataplanes/_overview") || (!has_report && path.starts_with("/events?"))
+}
+
 /// The input of all checks: API responses and the user's context.
 #[derive(Default)]
 struct Facts {
@@ -130,6 +135,8 @@ struct Facts {
     events: BTreeMap<&'static str, Vec<EventBody>>,
     /// Each node's address, with the error if it does not respond.
     nodes: Vec<(String, Option<String>)>,
+    /// The paths that the control plane serves, but that could not be read.
+    unread: Vec<(&'static str, Error)>,
     context: Context,
     /// The flags that selected the control plane. Suggested commands include the same flags.
     access: Access,
@@ -147,6 +154,7 @@ impl Facts {
             .map(|address| (address.clone(), client.probe(address).map(|error| error.to_string())))
             .collect();
         let (mut answers, began) = (BTreeMap::<_, Value>::new(), now_ms());
+        let mut unread = Vec::new();
         for path in PATHS.into_iter().chain(OLDER_PATHS) {
             if OLDER_PATHS.contains(&path) && answers.get(HEALTH).is_some_and(|report| report["hasCodes"] == true) {
                 break;
@@ -158,9 +166,15 @@ impl Facts {
             };
             match answer {
                 Ok(answer) => drop(answers.insert(path, answer)),
-                Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed | Exit::Denied) => {}
+                Err(error) if error.exit() == Exit::NotFound => {}
+                Err(error) if error.exit() == Exit::Failed && may_be_unknown(path, answers.contains_key(HEALTH)) => {}
+                Err(error) if matches!(error.exit(), Exit::Failed | Exit::Denied) => unread.push((path, error)),
                 Err(error) => return Err(error),
             }
+        }
+        // Without the control plane's own report, the checks would take each unread list for an empty one.
+        if let Some((path, error)) = unread.first().filter(|_| !answers.contains_key(HEALTH)) {
+            return Err(error.clone().about(format!("the checks cannot run without {path}")));
         }
         let facts = Self::of(answers)?;
         let theirs = facts.cluster.as_ref().map(|cluster| cluster.clock_ms).filter(|clock| *clock > 0);
@@ -168,6 +182,7 @@ impl Facts {
         Ok(Self {
             own_clock: their_clock.map(ClockError::reversed),
             nodes,
+            unread,
             context,
             access,
             now: Some(OffsetDateTime::now_utc()),

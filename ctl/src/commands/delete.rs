@@ -9,7 +9,7 @@ use ursa_api::{history::ChangeWithValues, tokens::TokenState, writes::ChangesetR
 use ursa_ctl_client::client::{Answer, Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 
-use super::apply::{DryRun, and_force, if_planned, show_plan, warnings};
+use super::apply::{DryRun, and_force, if_planned, no_dry_runs, show_plan, warnings};
 use super::rollout::{self, InWaves};
 use super::token::zone_tokens;
 use crate::access::InMesh;
@@ -219,8 +219,7 @@ fn dry_run(client: &mut Client, targets: &[Target], force: bool) -> Result<Vec<S
     let path = format!("/changesets?dryRun=true{}", and_force(force));
     let result: ChangesetResult = match client.call(Method::POST, &path, Some(&changeset(targets))) {
         Err(error) if error.exit() == Exit::NotFound => {
-            warn("this control plane has no dry runs: it may refuse the deletion, or delete more, such as everything in a mesh");
-            return existing(client, targets);
+            return Err(no_dry_runs());
         }
         answer => typed(&answer?.body)?,
     };
@@ -233,16 +232,6 @@ fn dry_run(client: &mut Client, targets: &[Target], force: bool) -> Result<Vec<S
         let is_changed =
             |target: &Target| rollout::changing(&active, &target.kind.name, target.name.as_deref().unwrap_or_default()).is_some();
         titles.extend(targets.iter().filter(|target| target.mesh == mesh && is_changed(target)).map(title));
-    }
-    Ok(titles)
-}
-
-/// Returns the titles of the targets that exist.
-fn existing(client: &mut Client, targets: &[Target]) -> Result<Vec<String>> {
-    let mut titles = Vec::new();
-    for target in targets {
-        let stored = client.find(&target.kind.item(&target.mesh, target.name.as_deref().unwrap_or_default()))?;
-        titles.extend(stored.map(|_| title(target)));
     }
     Ok(titles)
 }

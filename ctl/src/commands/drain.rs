@@ -95,7 +95,8 @@ impl Drain {
         let (steps, mut client) = (&self.steps, self.steps.access.open()?);
         let mut request = steps.request();
         (request["for"], request["dryRun"]) = (json!(self.drill.map(GoDuration)), json!(true));
-        let plan = steps.post(&mut client, "_drain", &request)?.plan.unwrap_or_default();
+        let plan = steps.post(&mut client, "_drain", &request)?.plan;
+        let plan = plan.ok_or_else(|| Error::failed("the control plane has returned no plan"))?;
         print(&describe(&steps.zone, &plan))?;
         plan.warnings.iter().for_each(|warning| warn(warning));
         if self.dry_run || steps.force {

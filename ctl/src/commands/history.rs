@@ -142,7 +142,11 @@ impl Rollback {
         let aborts = !plan.aborts_rollouts.is_empty();
         if changes.is_empty() && !aborts {
             note("There is nothing to change.");
-            return Ok(());
+            // An earlier attempt may have made the change, and then have waited in vain.
+            return match self.dry_run {
+                true => Ok(()),
+                false => self.wait.after_writes(&mut client, 0, &ursa_ctl_client::client::Answer::default()),
+            };
         }
         if self.dry_run {
             return Ok(());

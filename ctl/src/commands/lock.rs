@@ -56,6 +56,9 @@ pub struct Lock {
     /// The context of kubectl that reaches a zone [default: the one that `install` has saved, or the zone's name]
     #[arg(long, value_name = "ZONE=CONTEXT")]
     cluster: Vec<String>,
+    /// Lock even if a cluster cannot be read. Its quiet webhooks, Ingresses and load balancers may be cut off
+    #[arg(long)]
+    allow_unchecked: bool,
     /// Time window of the calls, at most 7d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration)]
     window: Duration,
@@ -180,8 +183,12 @@ impl Lock {
                 prefixes: &unlocked::id_prefixes(&trusts, &mesh, Some(scope.zone)),
                 is_strict: self.strict,
             });
-            changes.put.extend(missing_mark(*scope, inventory, &stored, &mesh));
         }
+        let changes_proxies = changes.changes_proxies();
+        let marks = inventories
+            .iter()
+            .filter_map(|(scope, inventory)| missing_mark(*scope, inventory, &stored, &mesh));
+        changes.put.extend(marks);
         let expected = if is_recording {
             window.min(youngest + waited)
         } else {
@@ -204,13 +211,10 @@ impl Lock {
             return print_data(&(changes.summary("# ") + &unlocked::documents(&changes.put)? + &deletions));
         }
         print(&changes.summary(""))?;
-        if !changes.delete.is_empty() {
+        if changes_proxies {
             self.roll_out(&mut client, &mesh, &scopes, &changes)?;
         } else {
-            let marks = inventories
-                .iter()
-                .filter_map(|(scope, inventory)| missing_mark(*scope, inventory, &stored, &mesh));
-            write_marks(&mut client, &Vec::from_iter(marks))?;
+            write_marks(&mut client, &changes.put)?;
         }
         in_effect(&mut client, namespace)?;
         note(&match (changes.is_partial, changes.has_open_ports()) {
@@ -241,7 +245,7 @@ impl Lock {
         watch.start(client, mesh, &format!("/meshes/{}/rollouts", part(mesh)), request)
     }
 
-    /// Reads the cluster of each zone. Fails if the namespace has lost its sidecars there.
+    /// Reads the cluster of each zone. Fails if it cannot be read, or if the namespace has lost its sidecars there.
     fn read_clusters<'a>(
         &self,
         scopes: &BTreeSet<Scope<'a>>,
@@ -261,6 +265,13 @@ impl Lock {
         let mut all = Vec::new();
         for scope @ Scope { zone, namespace } in scopes.iter().copied() {
             let inventory = Inventory::read(scope, &self.cluster, context);
+            require(
+                inventory.unknown.is_empty() || self.allow_unchecked,
+                format!(
+                    "cannot check {}\nNothing was changed. --allow-unchecked locks without that check",
+                    inventory.unknown.join("\ncannot check ")
+                ),
+            )?;
             let is_added = stored.iter().any(|one| Scope::of(one) == scope && !label(one, UNLOCKED).is_empty());
             require(
                 !is_added || inventory.is_labelled != Some(false) || inventory.unprotected.is_empty(),
@@ -291,6 +302,9 @@ impl Lock {
             return Err(unknown("`ursactl add` has added no namespace", &self.namespace, &names));
         }
         let inventories = self.read_clusters(&scopes, context, stored, mesh)?;
+        for unknown in inventories.iter().flat_map(|(_, inventory)| &inventory.unknown) {
+            warn(&format!("cannot check {unknown}"));
+        }
         note(&format!("No policy of `ursactl add` opens {}.", self.namespace));
         let marks = Vec::from_iter(
             inventories

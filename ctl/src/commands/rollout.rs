@@ -21,6 +21,8 @@ use crate::terminal::{Paint, Progress, note, print, print_data, safe, warn, widt
 use crate::views::{StatusText, phase};
 use crate::wait::duration;
 
+mod wave_table;
+
 /// Poll interval of `--follow`.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The gates that `--ignore` can turn off.
@@ -328,10 +330,14 @@ impl Status {
         if self.json {
             return print_data(&resource::json(&json!(now))?);
         }
+        let delivery = wave_table::Delivery::read(&mut client, &mesh, name);
+        if let Err(error) = &delivery {
+            warn(&format!("it is not known which zones have the changes: {error}"));
+        }
         print(&format!(
             "{}\n{}",
             line(name, &now.summary),
-            waves(&now).render(width(), Paint::stdout())
+            wave_table::table(&now, delivery.ok().as_ref()).render(width(), Paint::stdout())
         ))?;
         if let Some(numbers) = &now.calls {
             print(&format!("\n{}", calls(numbers).render(width(), Paint::stdout())))?;
@@ -374,22 +380,6 @@ impl Status {
         }
         print(&table.render(width(), Paint::stdout()))
     }
-}
-
-/// Lists the waves to which the global sends the changes. A zone may not have them yet: the summary names the zones that the wave waits for.
-fn waves(now: &ursa_rollout::Progress) -> Table {
-    let mut table = Table::new(["WAVE", "ZONES", "GETS THE CHANGES"]);
-    for (number, zones) in (1..).zip(&now.waves) {
-        let gets = match (now.phase, number <= now.wave) {
-            (Phase::Succeeded, _) | (Phase::Running | Phase::Paused, true) => "yes",
-            (_, true) if now.is_upgrade && number < now.wave => "yes",
-            (_, true) if now.is_upgrade => "stopped",
-            (_, true) => "not any more",
-            (_, false) => "no",
-        };
-        table.row([number.to_string().into(), Cell::from(zones), gets.into()]);
-    }
-    table
 }
 
 fn calls(numbers: &ursa_rollout::Calls) -> Table {

@@ -325,6 +325,7 @@ impl Uninstall {
         let prepared = context.as_ref().map(|context| prepare(context, &all, &mut obstacles)).transpose();
         obstacles.extend(prepared.as_ref().err().map(ToString::to_string));
         let context = context.filter(|_| prepared.is_ok());
+        let unchecked = prepared.as_ref().err().filter(|_| !self.force).cloned();
         let policies = prepared.ok().flatten().unwrap_or_default();
         all.iter().for_each(Removal::show);
         for Removal { cluster, restarts, .. } in &all {
@@ -348,7 +349,8 @@ impl Uninstall {
             note(&format!("This run only takes the sidecars out. Afterwards, {step}."));
         }
         if self.dry_run.is_on() {
-            return print_data(&(unlocked::documents(&policies)? + &all.iter().map(Removal::comments).collect::<String>()));
+            print_data(&(unlocked::documents(&policies)? + &all.iter().map(Removal::comments).collect::<String>()))?;
+            return unchecked.map_or(Ok(()), |error| Err(error.about("the plan is incomplete; --force accepts that")));
         }
         require(
             obstacles.is_empty() || self.force,

@@ -124,7 +124,11 @@ impl Mesh {
         let own = levels
             .map(|levels| Release::of_level(levels.max))
             .fold(own_release(client)?, Release::min);
-        let is_global = client.find("/zones/_applied").is_ok_and(|applied| applied.is_some());
+        let is_global = match client.get("/zones/_applied") {
+            Ok(_) => true,
+            Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) && client.read_as::<Index>("/")?.mode != "global" => false,
+            Err(error) => return Err(error.about("the zones")),
+        };
         let zones = if is_global { list(client, "/zones/_overview")? } else { Vec::new() };
         let zone = |zone: &Value| {
             let insight = Overview::of(zone).zone_insight.unwrap_or_default();

@@ -68,13 +68,13 @@ fn no_form_of_a_dry_run_deletes_even_if_the_control_plane_has_no_dry_runs() {
         ] {
             let done = bed.run(&[&["delete"], form].concat());
             assert!(
-                done.code == 0 && done.out.contains("default/a would be deleted\n"),
+                done.code == i32::from(!has_changesets) && done.out.contains("default/a would be deleted\n") == has_changesets,
                 "{form:?}: {}",
                 done.err
             );
             assert_eq!(done.err.contains("has no dry runs"), !has_changesets);
         }
-        assert_eq!(bed.run(&["delete", "mt/x", "--dry-run"]).code, 3);
+        assert_eq!(bed.run(&["delete", "mt/x", "--dry-run"]).code, if has_changesets { 3 } else { 1 });
         assert_eq!(bed.run(&["delete", "mt/a", "--dry-run", "--plan", "abc"]).code, 2);
     }
     let mesh = bed.run(&["delete", "mesh/default", "--dry-run"]).out;

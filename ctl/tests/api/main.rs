@@ -15,6 +15,7 @@ mod mock;
 mod prompts;
 mod prune;
 mod rollouts;
+mod unchecked;
 mod versions;
 mod words;
 
@@ -30,7 +31,7 @@ fn what_is_applied_can_be_read_changed_and_deleted() {
     let file = bed.file("all.yaml", TIMEOUTS);
     let planned = bed.run(&["apply", "-f", &file, "--dry-run"]);
     assert!(
-        planned.code == 0 && planned.out.starts_with("Mesh default would be created\n"),
+        planned.code == 1 && planned.err.contains("has no dry runs") && planned.out.starts_with("Mesh default would be created\n"),
         "{}",
         planned.out
     );

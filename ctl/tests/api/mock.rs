@@ -22,6 +22,8 @@ pub struct Api {
     pub rollouts: Option<Vec<Value>>,
     /// Whether a write with `force=true` ends the rollouts.
     pub aborts: bool,
+    /// Whether the mock cannot say what proxies run, like releases before 0.5.
+    pub lacks_in_effect: bool,
     /// Prepared responses. The mock returns them, in order, for the first requests that it receives, regardless of method and path.
     pub first: Vec<(StatusCode, Value)>,
     /// Prepared event streams for watch requests: the first connection gets the first stream, and so on.
@@ -81,6 +83,8 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
         api.rollouts = Some(Vec::new());
     }
     let (status, value) = match (method.as_str(), path.as_str()) {
+        ("GET", path) if api.resources.contains_key(path) => (StatusCode::OK, api.resources[path].clone()),
+        ("GET", "/_in-effect") if !api.lacks_in_effect => (StatusCode::OK, json!({"inEffect": true})),
         ("GET", "/") => (StatusCode::OK, json!({"product": "Kuma", "version": "1"})),
         ("GET", "/who-am-i") => (StatusCode::OK, json!({"name": "me", "groups": []})),
         ("GET", "/_resources") if api.rollouts.is_some() => {
@@ -123,10 +127,6 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
                 json!({"total": items.len(), "items": items.iter().skip(offset).take(2).collect::<Vec<_>>(), "next": next}),
             )
         }
-        ("GET", path) => match api.resources.get(path) {
-            Some(resource) => (StatusCode::OK, resource.clone()),
-            None => return not_found(),
-        },
         ("PUT", path) => {
             let mut value: Value = serde_json::from_slice(&body).unwrap();
             if value["spec"]["bad"] == true {

@@ -69,6 +69,7 @@ fn a_change_whose_annotation_asks_for_a_rollout_is_not_stored_at_once() {
         let done = bed.run(&[&["apply", "-f", &file], flags].concat());
         assert!(done.code == 2 && done.err.contains(advice), "{}", done.err);
     }
+    bed.api.lock().unwrap().has_changesets = true;
     let done = bed.run(&["apply", "-f", &file, "--dry-run"]);
     assert!(done.code == 0 && done.err.contains("add --rollout"), "{}", done.err);
     assert_eq!(bed.seen("PUT"), []);

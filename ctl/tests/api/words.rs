@@ -15,6 +15,7 @@ fn expect(bed: &Bed, args: &[&str], code: i32, message: &str) {
 #[test]
 fn waves_are_checked_before_they_are_sent_and_a_dry_run_lists_them() {
     let bed = Bed::new();
+    bed.api.lock().unwrap().has_changesets = true;
     let file = bed.file("all.yaml", TIMEOUTS);
     for command in ["apply", "delete"] {
         expect(&bed, &[command, "-f", &file, "--rollout", "east 10%, east, rest"], 1, "semicolons");

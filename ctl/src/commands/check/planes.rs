@@ -15,7 +15,11 @@ pub(super) fn nodes(facts: &Facts) -> Vec<Finding> {
             "Start the node again, or take its address out of the context: `ursactl login`",
         ),
     };
-    facts.nodes.iter().map(finding).collect()
+    let unread = facts.unread.iter().map(|(path, error)| {
+        let message = format!("The checks that need {path} did not run: {error}");
+        Finding::new(Verdict::Unknown, message, "Check again as a user who may read it")
+    });
+    facts.nodes.iter().map(finding).chain(unread).collect()
 }
 
 pub(super) fn zone_round_trips(facts: &Facts) -> Vec<Finding> {

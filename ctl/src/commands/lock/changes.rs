@@ -270,6 +270,11 @@ impl Changes {
             .extend(idle.map(|(name, title)| format!("{name}.{namespace} in {zone} ({title})")));
     }
 
+    /// Whether there is a policy to write or to delete. A later lock may close nothing, and still allow new callers.
+    pub(super) fn changes_proxies(&self) -> bool {
+        !self.put.is_empty() || !self.delete.is_empty()
+    }
+
     pub(super) fn has_open_ports(&self) -> bool {
         !self.open.is_empty()
     }

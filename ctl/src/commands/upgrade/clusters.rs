@@ -164,7 +164,7 @@ impl Clusters {
         let steps = Vec::from_iter(steps.into_iter().flatten());
 
         let mut client = Client::new(&context)?;
-        let mut left_out = String::new();
+        let (mut left_out, mut checked) = (String::new(), Ok(()));
         let mut plan = match read_healthy(&mut client) {
             Ok(mesh) => {
                 require_versions(&mesh)?;
@@ -181,6 +181,7 @@ impl Clusters {
             // An earlier run may have left the nodes restarting, or with values that only this run can correct.
             Err(error) if global.is_some_and(|global| global.version == VERSION) => {
                 warn(&format!("no zone is upgraded until this is over: {error}"));
+                checked = Err(error.about("the zones and the stored resources were not checked"));
                 String::new()
             }
             Err(error) => return Err(error.about("the check has failed, and nothing was changed")),
@@ -196,12 +197,13 @@ impl Clusters {
         note(plan.trim_end());
         let changing = Vec::from_iter(steps.iter().filter(|step| step.changes()).map(|step| &step.planned));
         if self.dry_run.is_on() {
-            return print_data(
+            print_data(
                 &changing
                     .into_iter()
                     .map(|release| describe(release, ""))
                     .collect::<Result<String>>()?,
-            );
+            )?;
+            return checked;
         }
         if !changing.is_empty() {
             if global.is_some_and(|global| global.version != VERSION) {

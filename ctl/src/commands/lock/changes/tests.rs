@@ -240,3 +240,15 @@ fn a_permission_for_machines_is_not_shown_as_allowing_calls_to_pods() {
         assert_eq!(Case::after(&[policy]).lock().allowed.len(), shown);
     }
 }
+
+#[test]
+fn second_lock_that_closes_nothing_still_writes_a_new_caller() {
+    let first = Case::added().with_entries().lock();
+    for items in [vec![], vec![caller(SHOP, "new")]] {
+        let mut case = Case::after(&first.put).with_entries();
+        let has_new = !items.is_empty();
+        case.items = items;
+        let second = case.lock();
+        assert_eq!((second.delete.len(), second.changes_proxies()), (0, has_new), "{second:?}");
+    }
+}
