@@ -20,7 +20,6 @@ use ursa_harness::processes::{Poll, wait_through};
 use ursa_harness::report::Report;
 
 use super::calls::path::CallPath;
-use super::earlier::Release;
 use super::process::{ControlPlane, put};
 use super::topology::{dataplane, service_name};
 
@@ -69,14 +68,13 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
             envoy: &options.envoy,
         })
     };
-    let release = Release::of(options.old.as_deref()).await?;
     report.step("A sidecar");
     let mesh = start(bin, "new", 1).await?;
     let old = match &options.old {
         Some(old) => Some(start(old, "old", 11).await?),
         None => None,
     };
-    sidecar::measure(&mesh, old.as_ref(), release, report).await?;
+    sidecar::measure(&mesh, old.as_ref(), report).await?;
     drop(old);
     ingress::measure_spread(&mesh, report).await?;
     ingress::measure_memory(&mesh, report).await

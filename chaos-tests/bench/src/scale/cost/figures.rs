@@ -30,7 +30,12 @@ fn median(values: &[f64]) -> Option<f64> {
 
 /// Returns the ratio of two systems' medians of a figure, or `None` if one of them was not measured.
 pub(super) fn ratio(ours: &[Figures], theirs: &[Figures], name: &str) -> Option<f64> {
-    Some(median(&sorted(ours, name))? / median(&sorted(theirs, name))?)
+    Some(median_of(ours, name)? / median_of(theirs, name)?)
+}
+
+/// Returns the median of the measurement `name` in all rounds.
+pub(super) fn median_of(rounds: &[Figures], name: &str) -> Option<f64> {
+    median(&sorted(rounds, name))
 }
 
 /// Reports the median, minimum and maximum of each figure.

@@ -25,7 +25,7 @@ use ursa_harness::report::{Bound, Report, Row};
 use ursa_harness::times::Times;
 
 use self::figures::Figures;
-use super::earlier::{Comparison, Release};
+use super::earlier::judge_ratio;
 use super::process::{IDENTITY, MESH, identity};
 use super::sidecar::{Shared, Sidecar};
 use super::topology::{dataplane, service_name};
@@ -48,21 +48,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The name of the judged memory figure. How much of its program a process has mapped depends on the kernel's cache, and varies threefold.
 const GLOBAL_MEMORY: &str = "memory of the global control plane, without its program file";
 const CHANGE_CPU: &str = "processor time for a change";
-/// The figures that are judged against an earlier release.
-const AGAINST_OLD: [Comparison; 2] = [
-    Comparison {
-        name: GLOBAL_MEMORY,
-        bound: Bound { aim: 0.5, limit: 0.8 },
-        ratios: [0.77, 0.95],
-    },
-    Comparison {
-        name: CHANGE_CPU,
-        bound: Bound { aim: 0.85, limit: 1.25 },
-        ratios: [307.0 / 283.0, 0.91],
-    },
-];
+const PROPAGATION: &str = "from the write to the last proxy, p50";
+/// The figures that are judged against the earlier programs, each with the limit of its ratio.
+const AGAINST_OLD: [(&str, f64); 2] = [(GLOBAL_MEMORY, 1.09), (CHANGE_CPU, 1.25)];
+/// The absolute limits, in MiB and in milliseconds, with one global node and at most [`JUDGED_SIDECARS`].
+const LIMITS: [(&str, f64); 2] = [(GLOBAL_MEMORY, 100.0), (PROPAGATION, 500.0)];
 /// Number of sidecars from which [`AGAINST_OLD`] applies. With fewer, the programs' own size counts most.
-const JUDGED_FROM: usize = 1000;
+const JUDGED_SIDECARS: usize = 1000;
+/// The name of the earlier programs in the report.
+const EARLIER: &str = "earlier";
 
 /// Options of the comparison benchmark.
 #[derive(Clone, Debug)]
@@ -111,8 +105,6 @@ struct Planes {
 /// If a program is missing or exits, or a change does not arrive.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
     let (mut own, mut peers, mut old) = (Vec::new(), Vec::new(), Vec::new());
-    let release = Release::of(options.old.as_deref()).await?;
-    let version = release.map_or("earlier", |release| release.0);
     for round in 1..=options.rounds {
         report.step(&format!("Round {round}: Ursa"));
         let (dir, mut figures) = (data.join(format!("ursa-{round}")), Figures::default());
@@ -120,10 +112,10 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         measure(planes, options, ("Ursa", &dir), &mut figures, report).await?;
         own.push(figures);
         if let Some(bin) = &options.old {
-            report.step(&format!("Round {round}: version {version}"));
+            report.step(&format!("Round {round}: the earlier programs"));
             let (dir, mut figures) = (data.join(format!("old-{round}")), Figures::default());
             let planes = ours::start(bin, &dir, options.replicated).await?;
-            measure(planes, options, (version, &dir), &mut figures, report).await?;
+            measure(planes, options, (EARLIER, &dir), &mut figures, report).await?;
             old.push(figures);
         }
         if let Some(program) = &options.kuma {
@@ -138,18 +130,22 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         }
     }
     report.step("Medians of the rounds");
-    figures::report_results(&own, [("Kuma", &peers), (version, &old)], report);
+    figures::report_results(&own, [("Kuma", &peers), (EARLIER, &old)], report);
     if options.kuma.is_none() {
         report.skip("the comparison with Kuma", "give its control plane with KUMA=/path/to/kuma-cp");
     }
-    for comparison in AGAINST_OLD {
-        if release.is_some() && options.proxies * ZONES.len() < JUDGED_FROM {
-            report.skip(
-                &format!("{}, against {version}", comparison.name),
-                format!("it needs PROXIES={}", JUDGED_FROM / ZONES.len()),
-            );
+    let sidecars = options.proxies * ZONES.len();
+    for (name, limit) in AGAINST_OLD {
+        if options.old.is_some() && sidecars < JUDGED_SIDECARS {
+            let way_out = format!("it needs PROXIES={}", JUDGED_SIDECARS / ZONES.len());
+            report.skip(&format!("{name}, against the earlier programs"), way_out);
         } else {
-            comparison.judge(release.zip(figures::ratio(&own, &old, comparison.name)), report);
+            judge_ratio(name, figures::ratio(&own, &old, name), limit, report);
+        }
+    }
+    if sidecars <= JUDGED_SIDECARS && !options.replicated {
+        for (name, limit) in LIMITS {
+            report.judge(name, figures::median_of(&own, name).unwrap_or(f64::NAN), Bound::strict(limit), "");
         }
     }
     Ok(())
@@ -213,11 +209,7 @@ async fn measure(
     let (_, global) = planes.processes().next().context("no control plane runs")?;
     figures.add_memory("memory of the global control plane", proportional(global)?);
     figures.add_memory(GLOBAL_MEMORY, own_memory(global)?);
-    figures.add(
-        "from the write to the last proxy, p50",
-        "ms",
-        times.quantile(0.5).as_secs_f64() * 1e3,
-    );
+    figures.add(PROPAGATION, "ms", times.quantile(0.5).as_secs_f64() * 1e3);
     figures.add(
         "from the write to the last proxy, p99",
         "ms",

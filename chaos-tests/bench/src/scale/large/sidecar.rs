@@ -6,7 +6,7 @@ use ursa_harness::processes::wait::pause_until;
 use ursa_harness::report::{Bound, Report};
 
 use super::{Caller, KIB, Mesh, has_hosts, store_pods};
-use crate::scale::earlier::{Comparison, Release};
+use crate::scale::earlier::judge_ratio;
 use crate::scale::traffic::caller::{all_ran, pids};
 
 /// The service in the caller's own zone. It has one real instance.
@@ -16,35 +16,16 @@ const PODS: usize = 1000;
 /// Duration of the measurement without calls and changes.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// The figures of a sidecar, each with its unit.
-const FIGURES: [(Comparison, &str); 3] = [
-    (
-        Comparison {
-            name: "processor time while idle",
-            bound: Bound { aim: 0.7, limit: 0.75 },
-            ratios: [0.62, 1.18],
-        },
-        "% of a core",
-    ),
-    (
-        Comparison {
-            name: "update for the 101st Pod",
-            bound: Bound::strict(0.1),
-            ratios: [0.03, 1.0],
-        },
-        "KiB",
-    ),
-    (
-        Comparison {
-            name: "memory for each Pod",
-            bound: Bound::strict(0.1),
-            ratios: [1.9 / 35.0, 0.99],
-        },
-        "KiB",
-    ),
+/// The limit of the ratio of the idle processor time to that of the earlier programs.
+const IDLE_RATIO: f64 = 1.025;
+/// The figures of a sidecar, each with its unit and its absolute limit. One without that limit depends on the machine's speed.
+const FIGURES: [(&str, &str, Option<f64>); 3] = [
+    ("processor time while idle", "% of a core", None),
+    ("update for the 101st Pod", "KiB", Some(9.6)),
+    ("memory for each Pod", "KiB", Some(3.5)),
 ];
 
-pub(super) async fn measure(mesh: &Mesh<'_>, old: Option<&Mesh<'_>>, release: Option<Release>, report: &mut Report) -> anyhow::Result<()> {
+pub(super) async fn measure(mesh: &Mesh<'_>, old: Option<&Mesh<'_>>, report: &mut Report) -> anyhow::Result<()> {
     let mut callers = Vec::new();
     for mesh in [mesh].into_iter().chain(old) {
         callers.push((mesh, mesh.caller(0, "east", SERVICE).await?));
@@ -58,14 +39,17 @@ pub(super) async fn measure(mesh: &Mesh<'_>, old: Option<&Mesh<'_>>, release: Op
         let (update, memory) = grow(mesh, caller).await?;
         measured.push([100.0 * (after - before) / IDLE.as_secs_f64(), update, memory]);
     }
-    for (n, (comparison, unit)) in FIGURES.iter().enumerate() {
+    for (n, (name, unit, limit)) in FIGURES.iter().enumerate() {
         let mut values = measured.iter().filter_map(|figures| figures.get(n));
         let Some(new) = values.next() else { continue };
         let old = values.next();
-        let earlier = old.map(|old| format!("; the earlier release takes {old:.2}")).unwrap_or_default();
-        report.fact(comparison.name, format!("{new:.2} {unit}{earlier}"));
-        report.about(comparison.name, *new);
-        comparison.judge(release.zip(old.map(|old| new / old)), report);
+        let earlier = old.map(|old| format!("; the earlier programs take {old:.2}")).unwrap_or_default();
+        report.fact(name, format!("{new:.2} {unit}{earlier}"));
+        report.about(name, *new);
+        match limit {
+            Some(limit) => report.judge(name, *new, Bound::strict(*limit), unit),
+            None => judge_ratio(name, old.map(|old| new / old), IDLE_RATIO, report),
+        }
     }
     Ok(())
 }
