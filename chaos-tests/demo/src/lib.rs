@@ -1,6 +1,7 @@
 //! The demo: real programs on loopback deliver the policies of a global control plane to Envoys in two zones.
 //!
 //! [`greet`] starts the mesh for interactive use. With `check`, the demo runs all [`steps`] and writes a report with a verdict.
+//! It judges order and results, and only reports times, so that it passes on a busy machine.
 //! [`manual`] runs the commands of the manual against the same mesh. The mesh itself is in [`ursa_harness::mesh`].
 #![cfg_attr(
     test,

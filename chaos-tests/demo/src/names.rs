@@ -12,7 +12,6 @@ use ursa_harness::client::{Api, Mode, Target};
 use ursa_harness::mesh::programs::OUTSIDE;
 use ursa_harness::mesh::{Demo, SOON, answered, bring_up, describe, echo_reply};
 use ursa_harness::processes::{POLL, Poll, wait_through};
-use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{Load, Plan};
 use ursa_harness::traffic::switch::{Probe, Side};
 
@@ -195,15 +194,15 @@ async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
     demo.report.step(&format!(
         "4. kill -9 of the backend in the caller's zone, under constant calls to {name}"
     ));
-    let mut template = RequestTemplate::get(Target::Tcp(resolve(name).await?));
-    template.within *= demo.slack;
-    let load = Load::start(Plan {
+    let template = demo.call_to(resolve(name).await?);
+    let plan = Plan {
         name: name.into(),
         template: template.clone(),
         rate: RATE,
         mode: Mode::KeptAlive,
         judge: answered(),
-    });
+    };
+    let load = Load::with_backlog(plan, RATE as usize);
     let side = |old: &'static str| {
         move |answer: &ursa_harness::client::Answer| match echo_reply(answer) {
             Ok(said) if said.zone == old => Side::Old,

@@ -28,7 +28,7 @@ const AROUND: usize = 30;
 ///
 /// # Errors
 /// If the cluster stops accepting writes, or the node does not come back.
-pub async fn leader(demo: &mut Demo, background: &Background, slack: u32) -> anyhow::Result<()> {
+pub async fn leader(demo: &mut Demo, background: &Background) -> anyhow::Result<()> {
     demo.allowed.extend(leader::ALLOWED);
     demo.allowed.extend(outage::GONE);
     background.until_further(AROUND).await?;
@@ -41,17 +41,13 @@ pub async fn leader(demo: &mut Demo, background: &Background, slack: u32) -> any
     background.until_further(AROUND).await?;
     let pause = probe.longest_pause(asked, Instant::now());
     probe.stop();
-    let limit = HANDOVER_LIMIT * slack;
     ended(demo, &ending);
-    demo.report.check(
-        &format!(
-            "SIGTERM to the leader {}: writes pause for less than {}",
-            leader.name(),
-            milliseconds(limit)
-        ),
-        pause < limit,
-        format!("{}; {} leads", milliseconds(pause), successor.name()),
+    let what = format!(
+        "SIGTERM to the leader {}: {} leads, and writes go on",
+        leader.name(),
+        successor.name()
     );
+    demo.timed(&what, pause, HANDOVER_LIMIT);
     restart(demo, &leader.name()).await
 }
 
@@ -70,7 +66,7 @@ pub async fn globals(demo: &mut Demo, background: &Background, slack: u32) -> an
         ended(demo, &ending);
         restart(demo, &follower.name()).await?;
     }
-    leader(demo, background, slack).await?;
+    leader(demo, background).await?;
     let (pause, limit) = (probe.longest_pause(begin, Instant::now()), leadership::LIMIT * slack);
     probe.stop();
     demo.report.check(

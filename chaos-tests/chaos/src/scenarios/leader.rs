@@ -2,7 +2,6 @@
 //!
 //! A failover is timed from the signal until any node first acknowledges a write that was sent after the signal.
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
@@ -21,9 +20,6 @@ use crate::scenarios::background::Background;
 use crate::scenarios::cluster;
 use crate::scenarios::outage;
 
-/// The demo's time limit from the leader's death to the next accepted write. The chaos scenarios use
-/// [`ursa_harness::oracles::leadership::LIMIT`] instead.
-pub const DEMO_LIMIT: Duration = Duration::from_secs(3);
 /// Number of acknowledged writes to wait for between two kills of the leader, so that each kill happens under load.
 const BETWEEN: usize = 50;
 
@@ -61,12 +57,12 @@ pub const ALLOWED: [Allowed; 6] = [
     },
 ];
 
-/// Kills the leader `rounds` times. After each kill, a write must be accepted within `limit`. The killed node is restarted and catches up
+/// Kills the leader `rounds` times. After each kill, a write must be accepted again. The killed node is restarted and catches up
 /// before the next kill.
 ///
 /// # Errors
 /// If the cluster does not recover at all.
-pub async fn kill(demo: &mut Demo, background: &Background, rounds: u32, limit: Duration) -> anyhow::Result<()> {
+pub async fn kill(demo: &mut Demo, background: &Background, rounds: u32) -> anyhow::Result<()> {
     demo.allowed.extend(ALLOWED);
     demo.allowed.extend(outage::GONE);
     let (mut pauses, mut returns) = (Times::default(), Times::default());
@@ -105,15 +101,18 @@ pub async fn kill(demo: &mut Demo, background: &Background, rounds: u32, limit: 
         caught_up(demo, &leader, witness).await?;
         returns.record(start.elapsed());
     }
-    demo.report.verdict(
-        oracles::LEADERSHIP,
-        &format!(
-            "after each of {rounds} deaths of the leader a write is accepted within {}",
-            milliseconds(limit)
-        ),
-        pauses.max() <= limit && pauses.count() == u64::from(rounds),
-        format!("longest {}", milliseconds(pauses.max())),
-    );
+    if demo.judges_times {
+        let limit = oracles::leadership::LIMIT * demo.slack;
+        demo.report.verdict(
+            oracles::LEADERSHIP,
+            &format!(
+                "after each of {rounds} deaths of the leader a write is accepted within {}",
+                milliseconds(limit)
+            ),
+            pauses.max() <= limit && pauses.count() == u64::from(rounds),
+            format!("longest {}", milliseconds(pauses.max())),
+        );
+    }
     let group = "kill -9 of the leader";
     demo.report.times(vec![
         row(group, "until the next accepted write", pauses),

@@ -45,7 +45,6 @@ use ursa_harness::faults::damage;
 use ursa_harness::faults::shim::Shim;
 use ursa_harness::mesh::topology::Topology;
 use ursa_harness::mesh::{Demo, Options, bring_up, conduct, identity};
-use ursa_harness::oracles::leadership;
 use ursa_harness::oracles::resource_limits::Watch;
 
 /// Duration of the global control plane's outage, measured in requests of each background traffic flow. This many requests take 30 s. That
@@ -281,6 +280,7 @@ pub async fn run(scenario: &Scenario, settings: &Settings, options: &Options) ->
         Needs::Any | Needs::Cluster => None,
     };
     let mut demo = Demo::prepare(scenario.name, topology, options)?;
+    demo.judges_times = true;
     demo.places.store = Some(compaction::SIZES);
     if scenario.needs == Needs::Shim {
         demo.places.shim = Some(Shim::build(&demo.places.data)?);
@@ -297,7 +297,7 @@ pub async fn run(scenario: &Scenario, settings: &Settings, options: &Options) ->
         demo.report.step(&format!("{name}: {}", scenario.about));
         open_the_way(demo).await?;
         match (name, &links) {
-            ("leader-kill", _) => leader_kill(demo, rounds, settings.slack).await,
+            ("leader-kill", _) => leader_kill(demo, rounds).await,
             ("global-down", _) => global_down(demo, rounds).await,
             ("zone-cp-restart", _) => zone_cp_restart(demo, rounds).await,
             ("zone-nodes", _) => zone_nodes(demo, rounds).await,
@@ -357,9 +357,9 @@ async fn staged(demo: &mut Demo, links: &Links, name: &str, settings: &Settings)
     done
 }
 
-async fn leader_kill(demo: &mut Demo, rounds: u32, slack: u32) -> anyhow::Result<()> {
+async fn leader_kill(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
     let background = Background::start(demo, Some("kills")).await?;
-    let done = leader::kill(demo, &background, rounds, leadership::LIMIT * slack).await;
+    let done = leader::kill(demo, &background, rounds).await;
     background.finish(demo, "leaders die").await;
     done
 }
@@ -371,7 +371,7 @@ async fn global_down(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
             outage::kill_globals(demo).await?;
             background.pass(OUTAGE).await;
             if round == 0 {
-                outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT * demo.slack)).await?;
+                outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT)).await?;
             }
             outage::globals_return(demo).await?;
         }
@@ -398,7 +398,7 @@ async fn zone_cp_restart(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
             background.pass(BETWEEN).await;
             outage::restart_zone(demo, "west", StopMethod::Killed).await?;
         }
-        outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT * demo.slack)).await?;
+        outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT)).await?;
         outage::globals_return(demo).await
     }
     .await;

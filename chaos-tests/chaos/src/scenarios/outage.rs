@@ -18,7 +18,6 @@ use ursa_harness::processes::logs::Allowed;
 use ursa_harness::processes::metrics::Metrics;
 use ursa_harness::processes::stages::Stages;
 use ursa_harness::processes::{POLL, Poll, wait_through};
-use ursa_harness::report::milliseconds;
 use ursa_harness::traffic::registers;
 
 use crate::scenarios::{cluster, leader};
@@ -144,8 +143,8 @@ fn losses_between(proxies: &[Proxy], before: &[Endpoints], now: &[Endpoints]) ->
         .collect()
 }
 
-/// Adds the sidecar `name` to the running mesh: requests its token, and starts it with its application. If `limit` is set, checks that the
-/// sidecar gets its configuration and certificate within that time.
+/// Adds the sidecar `name` to the running mesh: requests its token, and starts it with its application. If `limit` is set, it is the
+/// [time limit](Demo::timed) for the sidecar's configuration and certificate.
 ///
 /// # Errors
 /// If the sidecar never gets its configuration or certificate.
@@ -167,11 +166,7 @@ pub async fn join_sidecar(demo: &mut Demo, name: &str, limit: Option<Duration>) 
     .await?;
     let took = start.elapsed();
     match limit {
-        Some(limit) => drop(demo.report.check(
-            &format!("{name} has token, configuration and certificate within {}", milliseconds(limit)),
-            took <= limit,
-            milliseconds(took),
-        )),
+        Some(limit) => demo.timed(&format!("{name} has token, configuration and certificate"), took, limit),
         None => demo.report.did(&format!("{name} has configuration and certificate"), took),
     }
     demo.fleet.remember_new_envoys();
@@ -244,15 +239,8 @@ pub async fn globals_return(demo: &mut Demo) -> anyhow::Result<()> {
         demo.report.did(&format!("zone {} has stored it", zone.name), accepted.elapsed());
     }
     reported_everywhere(demo, &nodes, revision).await?;
-    let (took, limit) = (accepted.elapsed(), RETURN_LIMIT * demo.slack);
-    demo.report.check(
-        &format!(
-            "within {} of the first accepted write every zone reports its revision at every node",
-            milliseconds(limit)
-        ),
-        took <= limit,
-        format!("revision {revision}, {}", milliseconds(took)),
-    );
+    let what = format!("after the first accepted write, every zone reports its revision {revision} at every node");
+    demo.timed(&what, accepted.elapsed(), RETURN_LIMIT);
     for global in demo.topology.globals.clone() {
         demo.fleet.wait_ready(&global.name(), START).await?;
     }

@@ -34,7 +34,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
         mode: Mode::KeptAlive,
         judge: answered(),
     };
-    let background = Load::start(background);
+    let background = Load::with_backlog(background, BACKGROUND as usize);
     let steps = changes(demo).await;
     let outcome = background.stop().await;
     steps?;

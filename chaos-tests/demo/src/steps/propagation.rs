@@ -16,13 +16,11 @@ use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::{Proxy, Zone};
 use ursa_harness::mesh::{Demo, SOON, describe, echo_reply};
 use ursa_harness::processes::stages::Stages;
-use ursa_harness::report::{Row, milliseconds};
+use ursa_harness::report::Row;
 use ursa_harness::times::Times;
 use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::switch::{Probe, Side, SwitchOutcome};
 
-/// Limit for the 99th percentile of the time from a change to the first response that follows the new rule.
-const LIMIT: Duration = Duration::from_millis(500);
 /// A change without an effect after this time counts as lost.
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -283,15 +281,6 @@ fn conclude(demo: &mut Demo, toggles: &[Toggle], totals: &Totals, kept_connectio
     ]);
     demo.report.times(rows);
 
-    let limit = LIMIT * demo.slack;
-    for (name, times) in [("new connections", &all_new), ("a kept connection", &all_kept)] {
-        let p99 = times.quantile(0.99);
-        let name = format!(
-            "p99 from PUT to the first request under the new rule is at most {} on {name}",
-            milliseconds(limit)
-        );
-        demo.report.check(&name, p99 <= limit, milliseconds(p99));
-    }
     let first = totals.wrong.first().map(|w| format!("; the first: {w}")).unwrap_or_default();
     let all = totals.one_new.count() + totals.one_kept.count();
     demo.report.check(

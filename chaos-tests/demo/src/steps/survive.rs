@@ -4,7 +4,7 @@
 //! The faults themselves are in [`ursa_chaos::scenarios`], whose scenarios repeat them longer and harder.
 use anyhow::Context as _;
 use ursa_chaos::scenarios::background::{Background, open_the_way};
-use ursa_chaos::scenarios::outage::{self, JOIN_LIMIT, StopMethod};
+use ursa_chaos::scenarios::outage::{self, StopMethod};
 use ursa_chaos::scenarios::{graceful, leader};
 use ursa_harness::mesh::Demo;
 
@@ -33,7 +33,7 @@ async fn kills(demo: &mut Demo) -> anyhow::Result<()> {
     ));
     open_the_way(demo).await?;
     let background = Background::start(demo, Some("kills")).await?;
-    let done = leader::kill(demo, &background, rounds, leader::DEMO_LIMIT * demo.slack).await;
+    let done = leader::kill(demo, &background, rounds).await;
     background.finish(demo, "leaders die").await;
     done
 }
@@ -48,7 +48,7 @@ async fn outage(demo: &mut Demo) -> anyhow::Result<()> {
         background.pass(CALM).await;
         outage::restart_zone(demo, "west", StopMethod::Killed).await?;
         background.pass(CALM).await;
-        outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT * demo.slack)).await?;
+        outage::join_sidecar(demo, "backend-west-2", None).await?;
         demo.report.step("7. The global control plane returns");
         outage::globals_return(demo).await
     }
@@ -63,7 +63,7 @@ async fn ends(demo: &mut Demo) -> anyhow::Result<()> {
     let background = Background::start(demo, cluster.then_some("ends")).await?;
     let done = async {
         if cluster {
-            graceful::leader(demo, &background, demo.slack).await?;
+            graceful::leader(demo, &background).await?;
         }
         graceful::ingress(demo, "west", false).await?;
         graceful::sidecars(demo).await

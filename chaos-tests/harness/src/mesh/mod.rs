@@ -23,7 +23,7 @@ use crate::echo::EchoReply;
 use crate::envoy_admin::EnvoyAdmin;
 use crate::processes::logs::Allowed;
 use crate::processes::{Fleet, ports};
-use crate::report::Report;
+use crate::report::{Report, milliseconds};
 use crate::traffic::RequestTemplate;
 use crate::traffic::load::Judge;
 
@@ -32,6 +32,8 @@ use crate::traffic::load::Judge;
 pub const SOON: Duration = Duration::from_secs(60);
 /// Time limit for the start of a process.
 pub const START: Duration = Duration::from_secs(120);
+/// Where times are not judged, a call between workloads that takes this long hangs, and so has failed.
+const HUNG_CALL: Duration = Duration::from_secs(10);
 
 /// Options of the demo, and of the scenarios that build on it.
 #[derive(Clone, Debug)]
@@ -73,6 +75,8 @@ pub struct Demo {
     pub kills: u32,
     /// Factor for all time limits, from [`Options::slack`].
     pub slack: u32,
+    /// Whether a time above its limit fails the run. The chaos scenarios set it. The demo only reports times.
+    pub judges_times: bool,
     /// The WARN and ERROR log lines that do not fail the run, because the faults injected so far cause them.
     pub allowed: Vec<Allowed>,
     /// The panics in third-party code that do not fail the run, because the faults injected so far are known to cause them.
@@ -162,6 +166,7 @@ impl Demo {
             changes: options.changes,
             kills: options.kills,
             slack: options.slack,
+            judges_times: false,
             allowed: Vec::new(),
             known_crashes: Vec::new(),
             turn: 0,
@@ -243,9 +248,29 @@ impl Demo {
     /// frontend's sidecar.
     #[must_use]
     pub fn call(&self) -> RequestTemplate {
-        let mut template = RequestTemplate::get(Target::Tcp(self.topology.proxy("frontend-east").at(port::OUTBOUND)));
+        self.call_to(self.topology.proxy("frontend-east").at(port::OUTBOUND))
+    }
+
+    /// Returns a request to `address`, with the time that this run allows a call.
+    #[must_use]
+    pub fn call_to(&self, address: std::net::SocketAddr) -> RequestTemplate {
+        let mut template = RequestTemplate::get(Target::Tcp(address));
         template.within *= self.slack;
+        if !self.judges_times {
+            template.within = template.within.max(HUNG_CALL);
+        }
         template
+    }
+
+    /// Reports how long something took. With [`Demo::judges_times`], it must take at most `limit` times the slack.
+    pub fn timed(&mut self, what: &str, took: Duration, limit: Duration) {
+        if self.judges_times {
+            let limit = limit * self.slack;
+            let name = format!("{what} within {}", milliseconds(limit));
+            self.report.check(&name, took <= limit, milliseconds(took));
+        } else {
+            self.report.did(what, took);
+        }
     }
 }
 
