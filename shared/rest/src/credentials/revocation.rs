@@ -14,7 +14,7 @@ use ursa_diagnosis::{
     listed,
     why::{self, MeshState},
 };
-use ursa_model::{Kind, Origin, ResourceKey, Timestamp};
+use ursa_model::{Kind, Origin, ResourceKey, Timestamp, labels::K8S_NAMESPACE};
 use ursa_pki::token::{self, KeyMark, Revocations, SigningKey, UserClaims, VerifyingKey, stored::Purpose};
 use ursa_runtime::error::Chain;
 use ursa_state::{Applied, Catalog, Op, records::StoredRecord};
@@ -200,7 +200,7 @@ fn find(call: &Call, all: &[TokenInfo], Revocation { id, kind, mesh, force, .. }
     }
 }
 
-/// Returns the warning that proxies go on calling after their tokens have ended. `holders` has names of proxies and of workloads.
+/// Returns the warning that proxies go on calling after their tokens have ended. `holders` has workloads, and proxies as `NAME` or `NAME in ZONE`.
 async fn remaining_calls(call: &Call, mesh: &str, holders: BTreeSet<String>) -> Result<String, Error> {
     let lost = lost::find(&*call.api().backend, &call.catalog, mesh).await.unwrap_or_default();
     let (catalog, mesh, here) = (
@@ -211,7 +211,10 @@ async fn remaining_calls(call: &Call, mesh: &str, holders: BTreeSet<String>) -> 
     let warning = tokio::task::spawn_blocking(move || {
         let state = MeshState::new(&catalog, &mesh, here.as_deref(), Timestamp::now()).with_lost(&lost);
         why::after_revocation(&state, |proxy| {
-            [proxy.name(), proxy.display_name(), proxy.workload()]
+            let namespace = proxy.label(K8S_NAMESPACE).map(|namespace| format!(".{namespace}"));
+            let name = format!("{}{}", proxy.display_name(), namespace.unwrap_or_default());
+            let in_zone = format!("{name} in {}", proxy.zone().unwrap_or_default());
+            [&name, &in_zone, proxy.workload()]
                 .iter()
                 .any(|name| !name.is_empty() && holders.contains(*name))
         })

@@ -26,7 +26,13 @@ async fn a_wait_for_all_fails_for_an_affected_lost_proxy_until_it_is_forgotten()
         .iter()
         .find(|one| one["usedBy"].to_string().contains(&shop))
         .unwrap();
-    expect(&mesh, &format!("token revoke {}", token["id"].as_str().unwrap()), true, "").await;
+    expect(
+        &mesh,
+        &format!("token revoke {}", token["id"].as_str().unwrap()),
+        true,
+        "`ursactl deny shop`",
+    )
+    .await;
     let running = async || mesh.global().get("/_in-effect").await.unwrap();
     Wait::new("the zone has refused it")
         .for_state(running, |all| all["unreached"]["west"]["count"] == 1)
@@ -52,6 +58,12 @@ async fn a_wait_for_all_fails_for_an_affected_lost_proxy_until_it_is_forgotten()
         check.contains(&format!("may still run with an old configuration: {shop} in west")),
         "{check}"
     );
+
+    // A denial finds the lost caller, and does not wait for its proxy.
+    expect(&mesh, "deny shop", true, "In effect").await;
+    let why = expect(&mesh, "why shop pay:80", false, "until its certificate expires").await;
+    assert!(why.contains("The call does not work: MeshTrafficPermission deny-shop-"), "{why}");
+    expect(&mesh, "deny shop --lift", true, "lifts its denial").await;
 
     stop(&mut mesh, &shop, Signal::SIGKILL).await;
     for _ in 0..2 {
