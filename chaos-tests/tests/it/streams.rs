@@ -145,7 +145,12 @@ async fn every_kind_of_policy_comes_and_goes(bed: &mut Bed) {
         assert!(all.iter().any(|(policy, _)| policy["type"] == kind.name()), "no {kind} is tried");
     }
     for (policy, closed) in &all {
-        for changes in [put(policy), delete(policy)] {
+        // The deletion of a denial takes nothing from a caller.
+        let is_denial = policy["type"] == "MeshTrafficPermission";
+        for (changes, closed) in [
+            (put(policy), &closed[..]),
+            (delete(policy), if is_denial { &[][..] } else { closed }),
+        ] {
             bed.change(&changes, closed).await;
             if !closed.is_empty() {
                 bed.reopen().await;
@@ -215,12 +220,12 @@ async fn callers_come_and_go(bed: &mut Bed) {
     let (one, two) = (policies::allow("more", &["a"]), policies::allow("more", &["a", "b"]));
     bed.change(&put(&one), &[]).await;
     bed.change_without_zone(&put(&two), &[]).await;
-    // Envoy cannot tell the connections of a TCP port apart by caller. An HTTP port checks each request.
-    bed.change(&put(&one), &[TCP]).await;
+    // Envoy cannot tell the connections of a port apart by caller.
+    bed.change(&put(&one), &[WEBSOCKET, GRPC, TCP]).await;
     bed.reopen().await;
     let everybody = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]);
     let denial = policies::permission("shut", json!({"deny": everybody}));
-    bed.change_without_zone(&put(&denial), &[TCP]).await;
+    bed.change_without_zone(&put(&denial), &[WEBSOCKET, GRPC, TCP]).await;
     bed.post("wait=55s", &delete(&denial)).await;
     bed.settle().await;
     bed.reopen().await;

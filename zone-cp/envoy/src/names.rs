@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use ursa_model::url::HttpsUrl;
-pub use ursa_zone_xds::names::{INBOUND, TRUST_BUNDLE, inbound, pods};
+pub use ursa_zone_xds::names::{INBOUND, TRUST_BUNDLE, ZONE_EGRESS, inbound, pods};
 
 pub use super::plan::secret::{SPIRE_AGENT, SPIRE_BUNDLES};
 use super::plan::{Socket, listener::Direction};
@@ -46,7 +46,7 @@ pub fn forward(port: u16) -> String {
 
 /// Listener of a zone egress.
 pub fn zone_egress(section: &str) -> String {
-    format!("self_zoneegress_dp_{section}")
+    format!("{ZONE_EGRESS}{section}")
 }
 
 /// Name of a gateway's listener for one port. If the listener serves plain HTTP, its route configuration has the same name.

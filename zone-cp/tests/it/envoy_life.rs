@@ -155,7 +155,7 @@ async fn a_restart_of_the_control_plane_is_not_noticed() {
             MESH,
             "another",
             &[],
-            json!({"rules": [{"default": {"deny": [
+            json!({"rules": [{"default": {"allow": [
         {"spiffeID": {"type": "Exact", "value": "spiffe://default.west.mesh.local/workload/nobody"}}]}}]}),
         )])
         .revision;

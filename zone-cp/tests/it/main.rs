@@ -15,6 +15,7 @@ mod build_endpoint_labels;
 mod build_external;
 mod build_gateway;
 mod build_guards;
+mod build_lost_callers;
 mod build_metrics;
 mod build_on_demand;
 mod build_relay;

@@ -1,15 +1,18 @@
 //! Says which callers a filter chain admits, and whether a change takes that right from one of them.
 //!
-//! The list is a part of the version of the chain's guard, which is the filter whose name ends in [`super::names::GUARD`]. Envoy reports its
-//! versions when it reconnects. So a control plane that has just started knows whom the proxy admitted, without storing anything.
+//! The list is a part of the version of the chain's guard ([`super::guards`]). Envoy reports its versions when it reconnects. So a
+//! control plane that has just started knows whom the proxy admitted, without storing anything.
 //! Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>, "Incremental xDS", `initial_resource_versions`.
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum length of all lists in the versions of one proxy, in bytes. Envoy sends them back in one request, whose size is limited.
+use crate::names::CLOSED;
+
+/// Maximum length of all lists in the versions of one proxy's filters, or of its routes, in bytes. Envoy sends them back in one request,
+/// whose size is limited.
 const MAX_TEXT: usize = 1024 * 1024;
 
-/// Matches callers by SPIFFE ID, and by SNI if that is set.
+/// Matches callers by SPIFFE ID, and by SNI and request if those are set.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Caller {
     pub id: String,
@@ -18,6 +21,9 @@ pub struct Caller {
     pub is_prefix: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sni: Option<String>,
+    /// The condition on the method and path. Two conditions count as the same only if their texts are equal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
 }
 
 impl Caller {
@@ -27,6 +33,7 @@ impl Caller {
             id: prefix.into(),
             is_prefix: true,
             sni: None,
+            request: None,
         }
     }
 }
@@ -51,7 +58,7 @@ impl Callers {
         self.0.iter().skip(first).take_while(move |known| known.id.starts_with(prefix))
     }
 
-    /// Yields the matches that accept every ID of `caller`. SNIs are ignored.
+    /// Yields the matches that accept every ID of `caller`. SNIs and requests are ignored.
     pub fn around<'a>(&'a self, caller: &'a Caller) -> impl Iterator<Item = &'a Caller> {
         let prefixes = (0..=caller.id.len()).filter_map(|end| caller.id.get(..end));
         let found = prefixes.flat_map(|prefix| self.below(prefix).take_while(move |known| known.id == prefix));
@@ -60,7 +67,9 @@ impl Callers {
 
     /// Whether one match accepts everybody that `caller` matches.
     fn covers(&self, caller: &Caller) -> bool {
-        self.around(caller).any(|known| known.sni.is_none() || known.sni == caller.sni)
+        let includes = |known: &Option<String>, other: &Option<String>| known.is_none() || known == other;
+        self.around(caller)
+            .any(|known| includes(&known.sni, &caller.sni) && includes(&known.request, &caller.request))
     }
 
     /// Whether some ID is in this set and matches `caller` too.
@@ -75,7 +84,7 @@ pub struct Admission {
     /// The callers that get through, unless they are denied.
     pub allowed: Callers,
     pub denied: Callers,
-    /// Callers whose connections may stay open although they do not get through, because an HTTP port refuses their next request.
+    /// Callers whose connections may stay open as far as this guard is concerned, because the routes of the HTTP port refuse them.
     pub tolerated: Callers,
 }
 
@@ -87,10 +96,6 @@ impl Admission {
         list.unwrap_or_default()
     }
 
-    fn of_version(version: &str) -> Option<Self> {
-        serde_json::from_str(version.split_once(' ')?.1).ok()
-    }
-
     fn loses_callers(&self, next: &Self) -> bool {
         let is_kept = |caller: &Caller| next.allowed.covers(caller) || next.tolerated.covers(caller) || self.denied.covers(caller);
         let is_new_denial = |caller: &Caller| !self.denied.covers(caller) && self.allowed.overlaps(caller);
@@ -98,14 +103,20 @@ impl Admission {
     }
 }
 
-/// Whether a caller may lose its right to an open connection when a guard goes from one version to another. If a version has no list, the
-/// answer is yes.
+/// Returns the part of a guard's version that follows its hash.
+pub fn list_in(version: &str) -> Option<&str> {
+    Some(version.split_once(' ')?.1.trim_end_matches(CLOSED))
+}
+
+/// Whether a caller may lose its right to an open connection when a guard goes from one version to another. If the lists differ and one
+/// cannot be read, the answer is yes.
 pub fn loses_callers(before: &str, after: &str) -> bool {
-    if before == after {
+    let lists = [before, after].map(|version| list_in(version).filter(|list| !list.is_empty()));
+    if before == after || matches!(lists, [Some(before), Some(after)] if before == after) {
         return false;
     }
-    match (Admission::of_version(before), Admission::of_version(after)) {
-        (Some(before), Some(after)) => before.loses_callers(&after),
+    match lists.map(|list| serde_json::from_str::<Admission>(list?).ok()) {
+        [Some(before), Some(after)] => before.loses_callers(&after),
         _ => true,
     }
 }
@@ -116,14 +127,18 @@ mod tests {
 
     use super::*;
 
-    /// Parses matches such as `a/x`, `a/*` and `a/x@sni`.
+    /// Parses matches such as `a/x`, `a/*`, `a/x@sni` and `a/x#request`.
     fn callers(text: &str) -> Callers {
         let caller = |word: &str| {
+            let (word, request) = word
+                .split_once('#')
+                .map_or((word, None), |(word, request)| (word, Some(request.to_owned())));
             let (id, sni) = word.split_once('@').map_or((word, None), |(id, sni)| (id, Some(sni.to_owned())));
             Caller {
                 id: id.trim_end_matches('*').into(),
                 is_prefix: id.ends_with('*'),
                 sni,
+                request,
             }
         };
         text.split_whitespace().map(caller).collect()
@@ -154,6 +169,11 @@ mod tests {
             (("a/*", "a/n/*"), ("a/*", "a/n/x"), false),
             (("a/x a/y", "a/y"), ("a/x", ""), false),
             (("", ""), ("", "*"), false),
+            (("a/x#get", ""), ("a/x", ""), false),
+            (("a/x#get", ""), ("a/x#get a/x#put", ""), false),
+            (("a/*", "a/x"), ("a/*", "a/x#get"), false),
+            (("a/x", ""), ("a/x#get", ""), true),
+            (("a/*", "a/x#get"), ("a/*", "a/x"), true),
             (("a/x a/y", ""), ("a/x", ""), true),
             (("a/*", ""), ("a/x", ""), true),
             (("a/x*", ""), ("a/x", ""), true),
@@ -177,6 +197,14 @@ mod tests {
         assert!(loses_callers(&long, &more.version("2", 1)));
         assert!(loses_callers(&few.version("1", 1), &more.version("2", MAX_TEXT)));
         assert!(loses_callers("1 {", &more.version("2", 1)));
+        assert!(loses_callers(&long, &few.version("2", MAX_TEXT)));
+    }
+
+    #[test]
+    fn equal_hashes_of_a_list_and_closed_fallbacks_lose_no_caller() {
+        assert!(!loses_callers("1 abc", "2 abc") && loses_callers("1 abc", "2 abd"));
+        let closed = admission("a/x", "").version("1", 1) + CLOSED;
+        assert!(!loses_callers(&closed, &admission("a/x a/y", "").version("2", 1)));
     }
 
     fn any_admission() -> impl Strategy<Value = Admission> {

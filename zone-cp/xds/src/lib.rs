@@ -5,6 +5,7 @@
 pub mod admission;
 mod fallbacks;
 mod generator;
+pub mod guards;
 pub mod hds;
 pub mod holds;
 pub mod ingress;

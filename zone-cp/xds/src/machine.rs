@@ -5,7 +5,7 @@
 //!   awaits its ACK, because Envoy subscribes to endpoints before it ACKs their clusters;
 //! - make before break: a snapshot's listeners and routes are sent only after the client has accepted its clusters and endpoints. A cluster
 //!   is removed only after the listeners, filters and routes that refer to it are gone;
-//! - filters are sent only after the client has answered the snapshot's listeners, on which [`closing`] relies;
+//! - filters are sent only after the client has answered the snapshot's listeners. So are routes during [`closing`], which relies on both;
 //! - one invalid resource does not block the others. The resources of a NACKed response are resent in smaller and smaller groups, until the
 //!   invalid resource is the only one in its response. Each resource version is therefore NACKed at most a logarithmic number of times;
 //! - a resource that was NACKed as the only resource in a response is not sent again until its content changes. The exception is a listener
@@ -30,6 +30,7 @@ use self::{
 };
 use super::{
     fallbacks::{CANNOT_BIND, Refusals},
+    guards::GUARD_TYPES,
     response::{Response, Sent},
 };
 use crate::snapshot::{Name, ProxySnapshot, XdsType};
@@ -233,8 +234,8 @@ impl Machine {
             };
         };
         check_limits(kind, self.types[&kind].names.len_at_most(), &request)?;
-        if kind == XdsType::Filter && !self.types[&kind].subscribed {
-            self.closing.has(request.initial_resource_versions.iter());
+        if GUARD_TYPES.contains(&kind) && !self.types[&kind].subscribed {
+            self.closing.has(kind, request.initial_resource_versions.iter());
             if let Some(newest) = &self.newest {
                 self.closing.compare(newest);
             }
@@ -324,7 +325,10 @@ impl Machine {
             }
             let hold = match kind {
                 XdsType::Secret | XdsType::Cluster | XdsType::Endpoint => false,
-                XdsType::Listener | XdsType::Route => !self.foundations_in_place(&snapshot),
+                XdsType::Listener => !self.foundations_in_place(&snapshot),
+                XdsType::Route => {
+                    !self.foundations_in_place(&snapshot) || (self.closing.is_under_way() && !self.is_settled(XdsType::Listener, &snapshot))
+                }
                 XdsType::Filter => {
                     !(self.lacks_only_tables(&snapshot) || self.foundations_in_place(&snapshot))
                         || !self.is_settled(XdsType::Listener, &snapshot)
@@ -336,11 +340,9 @@ impl Machine {
         }
         self.send_removals(&snapshot, actions);
         let done = XdsType::ALL.into_iter().all(|kind| self.is_settled(kind, &snapshot)) && self.types[&XdsType::Cluster].subscribed;
-        let (listeners, refused) = (snapshot.of(XdsType::Listener), &self.types[&XdsType::Listener].refused);
-        let is_refused = |name: &str| {
-            listeners
-                .get(name)
-                .is_some_and(|listener| refused.get(name) == Some(&listener.version))
+        let is_refused = |kind: XdsType, name: &str| {
+            let newest = snapshot.of(kind).get(name);
+            newest.is_some_and(|resource| self.types[&kind].refused.get(name) == Some(&resource.version))
         };
         if done && self.closing.finish(is_refused) {
             self.serve();

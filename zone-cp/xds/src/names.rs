@@ -9,6 +9,9 @@ pub fn inbound(section: &str) -> String {
     format!("{INBOUND}{section}")
 }
 
+/// Prefix of the listeners of a zone egress.
+pub const ZONE_EGRESS: &str = "self_zoneegress_dp_";
+
 /// Prefix of the listeners that take redirected connections to addresses outside of the mesh.
 pub const OUTBOUND_PASSTHROUGH: &str = "self_transparentproxy_passthrough_outbound_";
 
@@ -26,6 +29,14 @@ pub const TRUST_BUNDLE: &str = "system_trust_bundle";
 
 /// The last part of the name of a filter whose version says which callers its chain admits.
 pub const GUARD: &str = "/callers";
+
+/// Whether a filter or route configuration is a guard. Routes that a release before 0.7 sent are none, so an upgrade closes nothing.
+pub(crate) fn is_guard(name: &str, version: &str) -> bool {
+    name.ends_with(GUARD) || version.contains(' ')
+}
+
+/// The end of the version of a fallback that refuses requests in place of its guards.
+pub(crate) const CLOSED: &str = "-closed";
 
 /// The last part of the name of a filter with an ingress' table of addresses.
 pub const TABLE: &str = "/table";

@@ -51,7 +51,7 @@ pub fn logs(file: &Path) -> [Value; 2] {
     ]
 }
 
-/// Returns policies of every kind, each with the backend's ports whose streams it closes when it comes or goes.
+/// Returns policies of every kind, each with the backend's ports whose streams it closes when it comes or, unless it is a denial, goes.
 pub fn one_of_each_kind(folder: &Path) -> Vec<(Value, Vec<u16>)> {
     let backend = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "west"}});
     let of_backend = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "backend"}});
@@ -100,20 +100,6 @@ pub fn one_of_each_kind(folder: &Path) -> Vec<(Value, Vec<u16>)> {
         ),
         ("MeshTCPRoute", route("tcp", json!({"default": all_zones(TCP)}))),
         (
-            "MeshTrafficPermission",
-            at(
-                section(&of_backend, "http"),
-                json!({"deny": [{"path": {"type": "Prefix", "value": "/admin"}}]}),
-            ),
-        ),
-        (
-            "MeshTrafficPermission",
-            at(
-                section(&of_backend, "grpc"),
-                json!({"deny": [{"sni": {"type": "Exact", "value": "other"}}]}),
-            ),
-        ),
-        (
             "MeshJWT",
             at(
                 section(&of_backend, "http"),
@@ -132,7 +118,18 @@ pub fn one_of_each_kind(folder: &Path) -> Vec<(Value, Vec<u16>)> {
         ),
         ("MeshProxyPatch", patch(json!({"cluster": change("/connectTimeout", json!("3s"))}))),
     ];
+    let deny = |port: &str, entry: Value| at(section(&of_backend, port), json!({"deny": [entry]}));
     let closing = [
+        (
+            "MeshTrafficPermission",
+            deny("http", json!({"path": {"type": "Prefix", "value": "/admin"}})),
+            vec![WEBSOCKET],
+        ),
+        (
+            "MeshTrafficPermission",
+            deny("grpc", json!({"sni": {"type": "Exact", "value": "other"}})),
+            vec![GRPC],
+        ),
         ("MeshTLS", rules(json!({"mode": "Permissive"})), vec![WEBSOCKET, GRPC, TCP]),
         ("MeshProxyPatch", patch(json!({"listener": of_listener})), vec![GRPC]),
     ];

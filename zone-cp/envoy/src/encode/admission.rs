@@ -11,16 +11,16 @@ use crate::plan::{
     permission::{Permission, Permissions},
 };
 
-/// Returns the callers of a TCP port. `trusted` has the prefixes of the trust domains.
-pub(super) fn of_tcp(permissions: &Permissions, trusted: &[String]) -> Admission {
+/// Returns the callers that these permissions let in. `trusted` has the prefixes of the trust domains.
+pub(super) fn of_permissions(permissions: &Permissions, trusted: &[String]) -> Admission {
     let domains: Callers = trusted.iter().map(|prefix| Caller::under(prefix)).collect();
     let trusted_part = |caller: Caller| -> Vec<Caller> {
         if domains.around(&caller).next().is_some() {
             return vec![caller];
         }
         let whole_domain = |domain: &Caller| Caller {
-            sni: caller.sni.clone(),
-            ..domain.clone()
+            id: domain.id.clone(),
+            ..caller.clone()
         };
         domains.below(&caller.id).filter(|_| caller.is_prefix).map(whole_domain).collect()
     };
@@ -31,7 +31,8 @@ pub(super) fn of_tcp(permissions: &Permissions, trusted: &[String]) -> Admission
     }
 }
 
-/// Returns the callers of an HTTP port. The port checks permissions for each request, so only a domain's loss of trust closes connections.
+/// Returns the trust domains that may have connections at an HTTP port. The routes list single callers, but only since 0.7. This list is
+/// the one that a proxy has from earlier releases too.
 pub(super) fn of_http(routes: Option<&RouteConfig>, trusted: &[String]) -> Admission {
     let permissions = routes.and_then(|routes| routes.routes.first()?.permissions.as_ref());
     let allowed: Option<Callers> = permissions.map(|permissions| callers(&permissions.allow).collect());
@@ -57,10 +58,11 @@ fn denied(permissions: &Permissions, trusted: &[String]) -> Callers {
 }
 
 fn callers(lists: &[Permission]) -> impl Iterator<Item = Caller> {
-    let caller = |Access { spiffe_id, sni, .. }: &Access| Caller {
+    let caller = |entry @ Access { spiffe_id, sni, .. }: &Access| Caller {
         id: spiffe_id.as_ref().map(|id| id.value.clone()).unwrap_or_default(),
         is_prefix: spiffe_id.as_ref().is_none_or(|id| id.kind == SpiffeIdMatchType::Prefix),
         sni: sni.as_ref().map(|sni| sni.value.clone()),
+        request: entry.names_requests().then(|| entry.requests()),
     };
     lists.iter().flat_map(|list| &list.matches).map(caller)
 }

@@ -266,7 +266,7 @@ fn take_tcp(tcp: &mut TcpProxy, trusted: &[String]) -> Vec<Part> {
     }
     let mut proxy = mem::replace(tcp, fixed);
     let guard = proxy.permissions.take().map(|permissions| Part::Permissions {
-        admission: admission::of_tcp(&permissions, trusted),
+        admission: admission::of_permissions(&permissions, trusted),
         stat_prefix: proxy.stat_prefix.clone(),
         permissions,
     });

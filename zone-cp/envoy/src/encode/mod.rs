@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 use prost::Message;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
+use ursa_zone_xds::admission::{Admission, list_in};
 
 use self::apart::{Apart, Part};
-use super::plan::{Cluster, Listener, Plan, RouteConfig};
+use super::plan::{Cluster, Listener, Plan, RouteConfig, listener::Handler};
 use crate::snapshot::{Fallbacks, Name, ProxySnapshot, XdsResource, XdsType};
 
 mod admission;
@@ -217,8 +218,14 @@ impl EncodingCache {
         }
         let guards = plan.listeners.values().flat_map(|listener| &listener.chains);
         let guards = guards.filter(|chain| chain.tls.is_some()).count();
+        let mut trusted: BTreeMap<&str, &[String]> = BTreeMap::new();
         let mut generations: BTreeMap<String, BTreeSet<Option<Arc<str>>>> = BTreeMap::new();
         for (name, listener) in &plan.listeners {
+            for chain in &listener.chains {
+                if let (Handler::Http(http), Some(tls)) = (&chain.handler, &chain.tls) {
+                    trusted.insert(&http.routes, &tls.prefixes);
+                }
+            }
             let apart = apart(name, listener, plan);
             let fixed = apart.as_ref().map_or(listener, |apart| &apart.fixed);
             put(XdsType::Listener, self.listener(before, name, fixed, apart.as_ref()));
@@ -234,13 +241,22 @@ impl EncodingCache {
             put(XdsType::Listener, resource);
         }
         for (name, routes) in &plan.routes {
-            let resource = self.shared(before, XdsType::Route, name, routes, || route::encode(name, routes));
+            let permissions = routes.routes.first().and_then(|route| route.permissions.as_ref());
+            let resource = match permissions.zip(trusted.get(name.as_str())) {
+                Some((permissions, trusted)) => {
+                    self.guarded_routes(before, name, routes, &admission::of_permissions(permissions, trusted), guards)
+                }
+                None => self.shared(before, XdsType::Route, name, routes, || route::encode(name, routes)),
+            };
             put(XdsType::Route, resource);
         }
         for (name, current) in generations.iter().filter(|(_, current)| current.iter().any(Option::is_some)) {
             if let Some(routes) = resources.get_mut(&XdsType::Route).and_then(|all| all.get_mut(name.as_str())) {
                 let hash = digest(XdsType::Route, name, &(&routes.version, current));
-                let encode = || XdsResource::new(XdsType::Route, name, version(&hash), renewal::routes(&routes.bytes, current));
+                let encode = || {
+                    let version = version_after(&hash, Some(&routes.version));
+                    XdsResource::new(XdsType::Route, name, version, renewal::routes(&routes.bytes, current))
+                };
                 *routes = self.cached(before, XdsType::Route, name, &hash, encode);
             }
         }
@@ -264,6 +280,24 @@ impl EncodingCache {
         let version = || format!("{} {list}", version(&hash)).into();
         let encode = || XdsResource::new(XdsType::Filter, name, version(), part.encode(name).encode_to_vec());
         self.cached(before, XdsType::Filter, name, &hash, encode)
+    }
+
+    /// Encodes the routes that have the permissions of an HTTP port, for a proxy that has this many `guards`.
+    fn guarded_routes(
+        &self,
+        before: Option<&ProxySnapshot>,
+        name: &str,
+        routes: &RouteConfig,
+        admission: &Admission,
+        guards: usize,
+    ) -> XdsResource {
+        // A hash takes the place of a list that is too long. Otherwise a new timeout would close connections.
+        let list = Some(admission.list(guards)).filter(|list| !list.is_empty());
+        let list = list.unwrap_or_else(|| fingerprint(admission).to_string());
+        let hash = digest(XdsType::Route, name, &(routes, &list));
+        let version = || format!("{} {list}", version(&hash)).into();
+        let encode = || XdsResource::new(XdsType::Route, name, version(), route::encode(name, routes).encode_to_vec());
+        self.cached(before, XdsType::Route, name, &hash, encode)
     }
 
     fn shared<M: Message>(
@@ -367,9 +401,17 @@ fn fresh(kind: XdsType, name: &str, hash: &[u8; 32], message: impl Message) -> X
 }
 
 /// Builds a resource from bytes that were modified after encoding. Its version is the hash of
-/// `because`, which must cover everything that the content depends on.
-pub(super) fn changed(kind: XdsType, name: &str, because: &impl Serialize, bytes: Vec<u8>) -> XdsResource {
-    XdsResource::new(kind, name, version(&digest(kind, name, because)), bytes)
+/// `because`, which must cover everything that the content depends on. `original` is the version before the modification.
+pub(super) fn changed(kind: XdsType, name: &str, original: Option<&str>, because: &impl Serialize, bytes: Vec<u8>) -> XdsResource {
+    XdsResource::new(kind, name, version_after(&digest(kind, name, because), original), bytes)
+}
+
+/// Returns the version of a modified resource. A guard keeps the list of callers from its `original` version.
+fn version_after(hash: &[u8; 32], original: Option<&str>) -> Arc<str> {
+    match original.and_then(list_in) {
+        Some(list) => format!("{} {list}", version(hash)).into(),
+        None => version(hash),
+    }
 }
 
 /// Returns a short hash of a part of a plan, for the name of a route configuration or a filter. It does not follow [`encoding`],

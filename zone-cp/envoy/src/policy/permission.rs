@@ -33,7 +33,7 @@ impl Effect for TrafficPermissions {
         Kind::MeshTrafficPermission
     }
 
-    /// Adds the permissions to an inbound. HTTP permissions go into the routes, which apply to open connections too.
+    /// Adds the permissions to an inbound. HTTP permissions go into the routes, which apply to the next request of an open connection.
     /// TCP permissions go into the chain's filters.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         // Without TLS the caller has no identity to check.

@@ -290,8 +290,8 @@ impl Original<'_> {
                 .iter()
                 .fold(message.encode_to_vec(), connection_filters::put_back);
             match is_named {
-                true => changed(self.kind, &self.name, &(inputs, "server name"), bytes),
-                false => changed(self.kind, &self.name, &inputs, bytes),
+                true => changed(self.kind, &self.name, version, &(inputs, "server name"), bytes),
+                false => changed(self.kind, &self.name, version, &inputs, bytes),
             }
         };
         Patched {

@@ -10,9 +10,7 @@ use ursa_proto::{
 };
 
 use super::{Name, XdsType};
-
-/// The end of the version of a resource from [`XdsResource::closed`].
-const CLOSED: &str = "-closed";
+use crate::names::CLOSED;
 
 /// One encoded xDS resource with its name and version. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, ops::Index, sync::Arc};
 
 use super::{Common, Name, XdsResource};
-use crate::names::GUARD;
+use crate::names::is_guard;
 
 /// Number of own resources that [`Resources::compact`] leaves alone.
 const FEW: usize = 64;
@@ -30,9 +30,10 @@ impl Resources {
     /// Moves many own resources into the shared set, which changes no content. A stream looks at each own resource at every step, but only at
     /// the changes of the shared ones. Guards stay, because the stream looks for them among the own resources.
     pub fn compact(&mut self) {
-        if self.own.keys().filter(|name| !name.ends_with(GUARD)).nth(FEW).is_some() {
+        let stays = |resource: &XdsResource| is_guard(&resource.name, &resource.version);
+        if self.own.values().filter(|resource| !stays(resource)).nth(FEW).is_some() {
             let all = self.iter().map(|(name, resource)| (name.clone(), resource.clone()));
-            let (guards, others): (BTreeMap<_, _>, BTreeMap<_, _>) = all.partition(|(name, _)| name.ends_with(GUARD));
+            let (guards, others): (BTreeMap<_, _>, BTreeMap<_, _>) = all.partition(|(_, resource)| stays(resource));
             *self = Self::new(guards, Arc::new(others.into()));
         }
     }

@@ -1,13 +1,12 @@
 //! Finds the listeners at which a change closes open connections. Envoy closes those of a listener that it removes or replaces. If only
 //! filter chains differ, it closes only theirs. Source: Envoy, `intro/arch_overview/listeners/listener_filters`, "Filter chain only update".
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 use ursa_questions::survey::ClosedConnections;
 use ursa_zone_xds::{
-    admission::loses_callers,
-    names,
+    guards::{GuardVersions, NarrowedChains},
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
@@ -15,30 +14,20 @@ use super::{super::config::without_keys, SHOWN};
 
 /// Returns the listeners whose connections close when a proxy goes from one configuration to another.
 pub(super) fn between(before: &ProxySnapshot, after: &ProxySnapshot) -> Vec<ClosedConnections> {
-    let mut narrowed: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (name, guard) in before.of(XdsType::Filter).iter().filter(|(name, _)| name.ends_with(names::GUARD)) {
-        let next = after.of(XdsType::Filter).get(name);
-        if next.is_some_and(|next| loses_callers(&guard.version, &next.version)) {
-            narrowed.entry(names::listener_of(name)).or_default().insert(names::chain_of(name));
-        }
-    }
+    let mut narrowed = NarrowedChains::default();
+    GuardVersions::of(before).find_narrowed(after, &mut narrowed);
     let closed = before.of(XdsType::Listener).values().filter_map(|listener| {
-        let (next, narrowed) = (after.of(XdsType::Listener).get(&listener.name), narrowed.remove(&*listener.name));
-        let is_same = next.is_some_and(|next| next.version == listener.version) && narrowed.is_none();
-        (!is_same).then(|| at_listener(listener, next, &narrowed.unwrap_or_default()))?
+        let (next, narrowed) = (after.of(XdsType::Listener).get(&listener.name), narrowed.indexes(listener));
+        let is_same = next.is_some_and(|next| next.version == listener.version) && narrowed.is_empty();
+        (!is_same).then(|| at_listener(listener, next, &narrowed))?
     });
     closed.collect()
 }
 
-/// Returns the connections that close at one listener, if any do. `narrowed` names the chains at which a caller loses its permission.
-fn at_listener(listener: &XdsResource, next: Option<&XdsResource>, narrowed: &BTreeSet<&str>) -> Option<ClosedConnections> {
+/// Returns the connections that close at one listener, if any do. `narrowed` has the sorted positions of the chains at which a caller
+/// loses its permission.
+fn at_listener(listener: &XdsResource, next: Option<&XdsResource>, narrowed: &[usize]) -> Option<ClosedConnections> {
     let (own, chains) = split(listener);
-    let is_narrowed = |chain: &&Value| {
-        let filters = chain["filters"].as_array().into_iter().flatten();
-        filters
-            .filter_map(|filter| filter["name"].as_str())
-            .any(|name| narrowed.contains(names::chain_of(name)))
-    };
     let (closed, reason): (Vec<&Value>, _) = match next.map(split) {
         None => (chains.iter().collect(), "the listener is removed"),
         Some((next, _)) if next != own => (chains.iter().collect(), "the listener is replaced"),
@@ -46,7 +35,9 @@ fn at_listener(listener: &XdsResource, next: Option<&XdsResource>, narrowed: &BT
             let kept: BTreeSet<String> = next.iter().map(Value::to_string).collect();
             let closed = chains
                 .iter()
-                .filter(|chain| is_narrowed(chain) || !kept.contains(&chain.to_string()));
+                .enumerate()
+                .filter(|(index, chain)| narrowed.binary_search(index).is_ok() || !kept.contains(&chain.to_string()))
+                .map(|(_, chain)| chain);
             let reason = match narrowed.is_empty() {
                 true => "a setting changes that open connections cannot take over",
                 false => "a caller loses its permission, and Envoy cannot close only that caller's connections",

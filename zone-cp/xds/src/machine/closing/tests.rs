@@ -1,32 +1,56 @@
 //! Runs the machine against a model of how Envoy treats filter chains, and breaks the stream after each possible step.
 
-use std::collections::VecDeque;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    mem,
+};
 
-use envoy_types::pb::envoy::config::listener::v3::{Filter, FilterChain};
+use envoy_types::{
+    pb::envoy::{
+        config::listener::v3::{Filter, FilterChain, filter::ConfigType},
+        extensions::filters::network::http_connection_manager::v3::{HttpConnectionManager, Rds, http_connection_manager::RouteSpecifier},
+    },
+    util::pack_any,
+};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
 
 use super::*;
 use crate::{
     admission::{Admission, Caller},
+    guards::GUARD_TYPES,
     machine::{Action, Event, Machine, Pending},
     response::Response,
+    snapshot::Name,
 };
 
-const LISTENER: &str = "egress";
-/// The guards of the listener's two chains. Only the first one changes.
-const GUARDS: [&str; 2] = ["egress@db/callers", "egress@mail/callers"];
+const LISTENER: &str = "self_zoneegress_dp_1";
 
-/// Builds a snapshot whose first chain admits these callers, each named by one letter.
-fn snapshot(callers: &str) -> Arc<ProxySnapshot> {
+/// Returns the names of the guards of the listener's two chains. Only the first one changes.
+fn guards(kind: XdsType) -> [&'static str; 2] {
+    match kind {
+        XdsType::Route => ["db", "mail"],
+        _ => ["self_zoneegress_dp_1@db/callers", "self_zoneegress_dp_1@mail/callers"],
+    }
+}
+
+/// Builds a snapshot whose first chain admits these callers, each named by one letter. Its guards are of the type `kind`.
+fn snapshot(kind: XdsType, callers: &str) -> Arc<ProxySnapshot> {
+    let manager = |routes: &str| HttpConnectionManager {
+        route_specifier: Some(RouteSpecifier::Rds(Rds {
+            route_config_name: routes.into(),
+            ..Rds::default()
+        })),
+        ..HttpConnectionManager::default()
+    };
     let chain = |guard: &str| FilterChain {
         filters: vec![Filter {
-            name: guard.into(),
-            config_type: None,
+            name: if kind == XdsType::Route { "http" } else { guard }.into(),
+            config_type: (kind == XdsType::Route).then(|| ConfigType::TypedConfig(pack_any(manager(guard)))),
         }],
         ..FilterChain::default()
     };
     let listener = Listener {
-        filter_chains: GUARDS.map(chain).into(),
+        filter_chains: guards(kind).map(chain).into(),
         ..Listener::default()
     };
     let guard = |(name, callers): (&'static str, &str)| {
@@ -35,12 +59,12 @@ fn snapshot(callers: &str) -> Arc<ProxySnapshot> {
             ..Admission::default()
         };
         let version = format!("{callers} {}", admission.list(1));
-        (name, XdsResource::new(XdsType::Filter, name, version.into(), callers.into()))
+        (name, XdsResource::new(kind, name, version.into(), callers.into()))
     };
     let listener = XdsResource::new(XdsType::Listener, LISTENER, "1".into(), listener.encode_to_vec());
     let resources = [
         (XdsType::Listener, [(LISTENER, listener)].into_iter().collect()),
-        (XdsType::Filter, GUARDS.into_iter().zip([callers, "z"]).map(guard).collect()),
+        (kind, guards(kind).into_iter().zip([callers, "z"]).map(guard).collect()),
     ];
     Arc::new(ProxySnapshot {
         resources: resources.into(),
@@ -49,34 +73,43 @@ fn snapshot(callers: &str) -> Arc<ProxySnapshot> {
 }
 
 /// An Envoy to which every caller connects as soon as it may.
-#[derive(Default)]
 struct Envoy {
+    /// The type of its guards.
+    kind: XdsType,
     held: BTreeMap<(XdsType, Name), XdsResource>,
     chains: [FilterChain; 2],
     /// The callers that have a connection at each chain.
     open: [BTreeSet<u8>; 2],
     /// How often each chain was replaced.
     replaced: [usize; 2],
-    refuses_listeners: bool,
+    refuses: Option<XdsType>,
 }
 
 impl Envoy {
+    fn new(kind: XdsType) -> Self {
+        Self {
+            kind,
+            held: BTreeMap::new(),
+            chains: Default::default(),
+            open: Default::default(),
+            replaced: [0; 2],
+            refuses: None,
+        }
+    }
+
     fn request(&self, kind: XdsType) -> Event {
         let held = self.held.iter().filter(|((of, _), _)| *of == kind);
+        let names = guards(kind).into_iter().filter(|_| kind == self.kind);
         Event::Request(DeltaDiscoveryRequest {
             type_url: kind.type_url().into(),
-            resource_names_subscribe: GUARDS
-                .iter()
-                .filter(|_| kind == XdsType::Filter)
-                .map(|name| (*name).into())
-                .collect(),
+            resource_names_subscribe: names.map(Into::into).collect(),
             initial_resource_versions: held.map(|((_, name), held)| (name.to_string(), held.version.to_string())).collect(),
             ..DeltaDiscoveryRequest::default()
         })
     }
 
     fn apply(&mut self, response: &Response) -> Event {
-        let refuses = self.refuses_listeners && response.kind == XdsType::Listener;
+        let refuses = self.refuses == Some(response.kind);
         for (name, _) in response.sent.iter().filter(|_| !refuses) {
             let resource = response.snapshot.of(response.kind)[name].clone();
             if response.kind == XdsType::Listener {
@@ -94,10 +127,10 @@ impl Envoy {
             }
             self.held.insert((response.kind, name.clone()), resource);
         }
-        for (open, guard) in self.open.iter_mut().zip(GUARDS) {
+        for (open, guard) in self.open.iter_mut().zip(guards(self.kind)) {
             open.extend(
                 self.held
-                    .get(&(XdsType::Filter, guard.into()))
+                    .get(&(self.kind, guard.into()))
                     .iter()
                     .flat_map(|guard| guard.bytes.iter()),
             );
@@ -127,12 +160,18 @@ impl Envoy {
 
     /// Connects to a new machine, which gets its snapshot after `early` of the three first requests.
     fn connect(&mut self, callers: &str, early: usize) -> Machine {
-        let mut events = Vec::from([XdsType::Cluster, XdsType::Listener, XdsType::Filter].map(|kind| self.request(kind)));
-        events.insert(early, Event::Snapshot(snapshot(callers)));
+        let mut events = Vec::from([XdsType::Cluster, XdsType::Listener, self.kind].map(|kind| self.request(kind)));
+        events.insert(early, Event::Snapshot(snapshot(self.kind, callers)));
         let mut machine = Machine::new();
         self.run(&mut machine, events, usize::MAX);
         assert_eq!(machine.pending(), None);
         machine
+    }
+
+    /// Gives the machine a snapshot for each list of callers, and applies at most `steps` of its responses.
+    fn change(&mut self, machine: &mut Machine, lists: &[&str], steps: usize) {
+        let events = lists.iter().map(|callers| Event::Snapshot(snapshot(self.kind, callers)));
+        self.run(machine, events.collect(), steps);
     }
 
     fn callers(&self) -> String {
@@ -142,46 +181,71 @@ impl Envoy {
 
 #[test]
 fn one_more_caller_replaces_no_chain_also_across_a_restart() {
-    for early in 0..=3 {
-        let mut envoy = Envoy::default();
+    for (kind, early) in GUARD_TYPES.into_iter().flat_map(|kind| (0..=3).map(move |early| (kind, early))) {
+        let mut envoy = Envoy::new(kind);
         let mut machine = envoy.connect("a", 0);
-        envoy.run(&mut machine, vec![Event::Snapshot(snapshot("ab"))], usize::MAX);
+        envoy.change(&mut machine, &["ab"], usize::MAX);
         envoy.connect("ab", early);
         envoy.connect("abc", early);
-        assert_eq!((envoy.callers().as_str(), envoy.replaced), ("abc", [1, 1]));
+        assert_eq!((envoy.callers().as_str(), envoy.replaced), ("abc", [1, 1]), "{kind:?}");
     }
 }
 
 #[test]
 fn a_removed_caller_is_cut_off_wherever_the_stream_breaks() {
-    for (steps, early) in (0..=3).flat_map(|steps| (0..=3).map(move |early| (steps, early))) {
-        let mut envoy = Envoy::default();
-        let mut machine = envoy.connect("ab", 0);
-        envoy.run(&mut machine, vec![Event::Snapshot(snapshot("a"))], steps);
-        assert_eq!(machine.pending().is_none(), steps == 3, "it is in effect only after the third step");
-        envoy.connect("a", early);
-        assert_eq!(envoy.callers(), "a", "after {steps} steps");
-        assert_eq!(envoy.replaced[1], 1, "the other chain stays");
+    for kind in GUARD_TYPES {
+        for (steps, early) in (0..=3).flat_map(|steps| (0..=3).map(move |early| (steps, early))) {
+            let mut envoy = Envoy::new(kind);
+            let mut machine = envoy.connect("ab", 0);
+            envoy.change(&mut machine, &["a"], steps);
+            assert_eq!(machine.pending().is_none(), steps == 3, "it is in effect only after the third step");
+            envoy.connect("a", early);
+            assert_eq!(envoy.callers(), "a", "{kind:?}, after {steps} steps");
+            assert_eq!(envoy.replaced[1], 1, "the other chain stays");
+        }
     }
 }
 
 #[test]
 fn a_caller_that_is_removed_during_an_earlier_removal_is_cut_off_too() {
-    let mut envoy = Envoy::default();
-    let mut machine = envoy.connect("abc", 0);
-    envoy.run(
-        &mut machine,
-        ["ab", "a"].map(|callers| Event::Snapshot(snapshot(callers))).into(),
-        usize::MAX,
-    );
-    assert_eq!((envoy.callers().as_str(), machine.pending()), ("a", None));
+    for mut envoy in GUARD_TYPES.map(Envoy::new) {
+        let mut machine = envoy.connect("abc", 0);
+        envoy.change(&mut machine, &["ab", "a"], usize::MAX);
+        assert_eq!((envoy.callers().as_str(), machine.pending()), ("a", None));
+    }
 }
 
 #[test]
 fn a_removal_is_not_in_effect_while_its_connections_stay() {
-    let mut envoy = Envoy::default();
+    for mut envoy in GUARD_TYPES.map(Envoy::new) {
+        let mut machine = envoy.connect("ab", 0);
+        envoy.refuses = Some(XdsType::Listener);
+        envoy.change(&mut machine, &["a"], usize::MAX);
+        assert_eq!((envoy.callers().as_str(), machine.pending()), ("ab", Some(Pending::Refusal)));
+    }
+}
+
+#[test]
+fn refused_routes_cut_the_caller_off_when_later_routes_are_accepted() {
+    let mut envoy = Envoy::new(XdsType::Route);
     let mut machine = envoy.connect("ab", 0);
-    envoy.refuses_listeners = true;
-    envoy.run(&mut machine, vec![Event::Snapshot(snapshot("a"))], usize::MAX);
+    envoy.refuses = Some(XdsType::Route);
+    envoy.change(&mut machine, &["a"], usize::MAX);
     assert_eq!((envoy.callers().as_str(), machine.pending()), ("ab", Some(Pending::Refusal)));
+    envoy.refuses = None;
+    envoy.change(&mut machine, &["ac"], usize::MAX);
+    assert_eq!((envoy.callers().as_str(), machine.pending()), ("ac", None));
+}
+
+#[test]
+fn routes_from_an_earlier_release_replace_no_chain_at_the_upgrade() {
+    let mut envoy = Envoy::new(XdsType::Route);
+    envoy.connect("ab", 0);
+    for ((kind, name), held) in envoy.held.iter_mut().filter(|((kind, _), _)| *kind == XdsType::Route) {
+        *held = XdsResource::new(*kind, name, "only-a-hash".into(), held.bytes.to_vec());
+    }
+    let mut machine = envoy.connect("ab", 0);
+    assert_eq!(envoy.replaced, [1, 1]);
+    envoy.change(&mut machine, &["a"], usize::MAX);
+    assert_eq!(envoy.callers(), "a");
 }

@@ -1,0 +1,91 @@
+//! Which filter chains a change of permissions replaces at HTTP ports, without Envoy.
+
+use serde_json::{Value, json};
+use ursa_model::Kind;
+use ursa_zone_envoy::Encoder;
+use ursa_zone_xds::{
+    guards::{GuardVersions, NarrowedChains},
+    snapshot::XdsType,
+};
+
+use crate::support::{Addresses, Zone, east, spiffe_id};
+
+fn exactly(workload: &str) -> Value {
+    json!({"spiffeID": {"type": "Exact", "value": spiffe_id("east", workload)}})
+}
+
+fn permit(zone: &mut Zone, name: &str, lists: Value) {
+    zone.put_policy(Kind::MeshTrafficPermission, name, json!({"rules": [{"default": lists}]}));
+}
+
+/// Makes a change, and returns the positions of the proxy's chains that lose a caller by it.
+fn narrowed(zone: &mut Zone, proxy: &str, change: impl FnOnce(&mut Zone)) -> Vec<usize> {
+    let (encoder, mut chains) = (Encoder::default(), NarrowedChains::default());
+    let before = GuardVersions::of(&zone.snapshot(proxy, &encoder));
+    change(zone);
+    let after = zone.snapshot(proxy, &encoder);
+    before.find_narrowed(&after, &mut chains);
+    Vec::from_iter(after.of(XdsType::Listener).values().flat_map(|listener| chains.indexes(listener)))
+}
+
+#[test]
+fn http_inbound_closes_only_when_a_caller_loses_access() {
+    let patch = |kind: &str, path: &str, value: Value| {
+        let change =
+            json!({"match": {"origin": "inbound"}, "operation": "Patch", "jsonPatches": [{"op": "add", "path": path, "value": value}]});
+        Some((Kind::MeshProxyPatch, json!({"default": {"appendModifications": [{kind: change}]}})))
+    };
+    let log = json!({"rules": [{"default": {"backends": [{"type": "File", "file": {"path": "/dev/null"}}]}}]});
+    let permissive = json!({"rules": [{"default": {"mode": "Permissive"}}]});
+    for (has_old_envoys, policy, all) in [
+        (false, None, &[0][..]),
+        (true, None, &[0]),
+        (false, Some((Kind::MeshAccessLog, log)), &[0]),
+        (false, patch("listener", "/perConnectionBufferLimitBytes", json!(65_536)), &[0]),
+        (false, patch("virtualHost", "/domains/-", json!("x")), &[0]),
+        // Envoy crashes unless it replaces both chains together.
+        (false, Some((Kind::MeshTLS, permissive)), &[0, 1]),
+    ] {
+        let mut zone = east(&Addresses::default());
+        zone.has_old_envoys = has_old_envoys;
+        policy.iter().for_each(|(kind, spec)| zone.put_policy(*kind, "setup", spec.clone()));
+        let mut expect = |what: &str, closed: &[usize], change: &dyn Fn(&mut Zone)| {
+            assert_eq!(
+                narrowed(&mut zone, "backend-1", change),
+                closed,
+                "{what}, {has_old_envoys}, {policy:?}"
+            );
+        };
+        let allow = |zone: &mut Zone, workloads: &[&str]| {
+            let callers = Vec::from_iter(workloads.iter().map(|workload| exactly(workload)));
+            permit(zone, "allow", json!({"allow": callers}));
+        };
+        let deny = |zone: &mut Zone, workload: &str| permit(zone, "deny", json!({"deny": [exactly(workload)]}));
+        expect("first callers", &[], &|zone| allow(zone, &["a", "b"]));
+        expect("one more caller", &[], &|zone| allow(zone, &["a", "b", "c"]));
+        expect("a denial of a stranger", &[], &|zone| deny(zone, "stranger"));
+        expect("a denial of a caller", all, &|zone| deny(zone, "a"));
+        expect("a zone joins", &[], &|zone| zone.put_trust("north"));
+        expect("the denial is lifted", &[], &|zone| {
+            zone.delete_policy(Kind::MeshTrafficPermission, "deny")
+        });
+        expect("a caller is removed", all, &|zone| allow(zone, &["a", "b"]));
+    }
+}
+
+#[test]
+fn egress_closes_only_the_external_service_that_loses_a_caller() {
+    let mut zone = east(&Addresses::default());
+    zone.put_egress("127.0.1.30", 10002);
+    for (name, protocol) in [("api", "http"), ("db", "tcp"), ("feed", "grpc")] {
+        let spec = json!({"match": {"port": 443, "protocol": protocol}, "endpoints": [{"address": "192.0.2.1", "port": 8080}]});
+        zone.put_policy(Kind::MeshExternalService, name, spec);
+    }
+    permit(&mut zone, "allow", json!({"allow": [exactly("frontend")]}));
+    for (index, name) in ["api", "db", "feed"].into_iter().enumerate() {
+        let mut entry = exactly("frontend");
+        entry["sni"] = json!({"type": "Exact", "value": format!("sni.extsvc.default.{name}.443")});
+        let deny = |zone: &mut Zone| permit(zone, "deny", json!({"deny": [entry]}));
+        assert_eq!(narrowed(&mut zone, "zone-egress", deny), [index]);
+    }
+}
