@@ -1,7 +1,79 @@
-//! Formats a plan as text: for each zone, which proxies would change, and how their Envoy configuration would differ. Does no I/O.
+//! Formats a plan as text: for each zone, which proxies would change, and how their Envoy configuration would differ.
+use hyper::Method;
+use serde_json::Value;
+use ursa_api::writes::ChangesetResult;
+use ursa_ctl_client::client::{Client, typed};
+use ursa_diagnosis::listed;
 use ursa_questions::survey::{ClosedConnections, ProxyGroup, Survey, ZonePlan};
 
-use crate::terminal::{Colour, Paint, safe};
+use crate::terminal::{Colour, Paint, line, safe, warn};
+
+/// Warns of the connections that a denial will close. Call it before the write. It never fails, because a denial must not wait for a plan.
+pub(crate) fn warn_of_closes(client: &mut Client, changeset: &Value) {
+    let answer = client.call(Method::POST, "/changesets?plan=true", Some(changeset));
+    let reason = match answer
+        .and_then(|answer| typed::<ChangesetResult>(&answer.body))
+        .map(|result| result.plan)
+    {
+        Ok(Some(plan)) => return closing_warnings(&plan.survey).iter().for_each(|warning| warn(warning)),
+        Ok(None) => "the control plane has an older version".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    warn(&format!(
+        "the streams and TCP sessions of other callers may close too. It is not known where: {reason}"
+    ));
+}
+
+/// Returns the warnings of [`warn_of_closes`]: the ports whose connections close, and the zones that cannot tell or cannot close them.
+fn closing_warnings(plan: &Survey<ZonePlan>) -> Vec<String> {
+    let (mut places, mut warnings) = (String::new(), Vec::new());
+    for ZonePlan { zone, groups, .. } in &plan.zones {
+        for group in groups.iter().filter(|group| group.close_count > 0) {
+            let port = |closed: &ClosedConnections| match closed.only.is_empty() {
+                true => closed.port.to_string(),
+                false => format!("{} (for {})", closed.port, listed(&closed.only)),
+            };
+            let ports = Vec::from_iter(group.closes.iter().flatten().map(port));
+            let proxies = counted(&group.proxies, group.proxy_count);
+            places += &format!(
+                "\n  {}",
+                line(&format!("{zone}: {proxies} at {}", counted(&ports, group.close_count)))
+            );
+        }
+    }
+    for zone in plan.zones.iter().filter(|zone| zone.changed > 0) {
+        let name = &zone.zone;
+        if !zone.closes_streams {
+            warnings.push(format!(
+                "zone {name} has an older version: the caller's WebSockets and gRPC streams stay open there, until you restart one of \
+                 their proxies. The TCP sessions of other callers may close"
+            ));
+        } else if zone.group_count > zone.groups.len() && zone.groups.iter().all(|group| group.close_count > 0) {
+            places += &format!("\n  {}: maybe more proxies", line(name));
+        }
+    }
+    for missing in &plan.missing {
+        warnings.push(format!(
+            "it is not known which connections close in zone {}: {}",
+            missing.zone, missing.reason
+        ));
+    }
+    let closes = (!places.is_empty()).then(|| {
+        format!(
+            "after the drain time (30 s by default), all connections to these ports close, also the streams and TCP sessions of other \
+             callers:{places}"
+        )
+    });
+    closes.into_iter().chain(warnings).collect()
+}
+
+/// Joins the items of a list that was truncated from `count` items, and counts the rest.
+fn counted(list: &[String], count: usize) -> String {
+    match count.saturating_sub(list.len()) {
+        0 => list.join(", "),
+        more => format!("{} and {more} more", list.join(", ")),
+    }
+}
 
 /// Formats the `plan` field of the response to `POST /changesets?plan=true`.
 pub(crate) fn lines(plan: &Survey<ZonePlan>, paint: Paint) -> String {
@@ -96,5 +168,24 @@ mod tests {
         let wanted = "    closes the connections at port 10002 (egress) for db: a caller loses its permission\n    … and 2 more listeners whose connections close\n";
         assert_eq!(said(json!({"closes": [closed], "closeCount": 3})), wanted);
         assert!(said(json!({})).contains("not known"));
+    }
+
+    #[test]
+    fn closing_warnings_name_the_ports_and_the_zones_that_cannot_tell() {
+        let warnings = |plan| closing_warnings(&serde_json::from_value(plan).unwrap());
+        let zone =
+            |name, is_new, group: &Value| json!({"zone": name, "changed": 3, "groups": [group], "groupCount": 2, "closesStreams": is_new});
+        let quiet = json!({"proxies": ["web-1"], "proxyCount": 1, "closes": []});
+        assert_eq!(warnings(json!({"zones": [zone("east", true, &quiet)], "missing": []})), [""; 0]);
+
+        let closes = json!([{"port": 80}, {"port": 10002, "only": ["db"]}]);
+        let closing = json!({"proxies": ["cart-1"], "proxyCount": 2, "closes": closes, "closeCount": 2});
+        let zones = [zone("east", true, &closing), zone("old", false, &quiet)];
+        let all = warnings(json!({"zones": zones, "missing": [{"zone": "west", "reason": "it is offline"}]}));
+        let [closes, older, missing] = &all[..] else { panic!("{all:?}") };
+        let places = "other callers:\n  east: cart-1 and 1 more at 80, 10002 (for db)\n  east: maybe more proxies";
+        assert!(closes.ends_with(places), "{closes}");
+        assert!(older.starts_with("zone old has an older version") && older.contains("stay open"));
+        assert_eq!(missing, "it is not known which connections close in zone west: it is offline");
     }
 }

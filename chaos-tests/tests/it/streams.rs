@@ -1,6 +1,7 @@
 //! Holds a TCP connection, a WebSocket and a gRPC stream open from one zone to another, while the mesh changes. A stream may close only if
 //! the plan of the change has said so.
 
+mod denial;
 mod held;
 mod hot_restart;
 mod large_zone;

@@ -55,6 +55,7 @@ impl Deny {
                 "this control plane is of an earlier version: its denial replaces the permission, covers only present zones, and ends no HTTP stream",
             );
         }
+        crate::plan::warn_of_closes(client, &serde_json::json!(found.items));
         if flags.dry_run {
             return pair::print_policies(&found.items);
         }

@@ -38,13 +38,15 @@ pub struct ZonePlan {
     pub proxies: usize,
     /// Number of proxies whose configuration would change.
     pub changed: usize,
-    /// The largest groups of proxies whose configurations would change in the same way. This list and the lists in each group are
-    /// truncated; the `_count` fields give the full numbers.
+    /// The groups of proxies whose configurations would change in the same way: first those at which connections close, then the largest.
+    /// This list and the lists in each group are truncated; the `_count` fields give the full numbers.
     pub groups: Vec<ProxyGroup>,
     pub group_count: usize,
     /// Hash of all configuration differences and of the workloads that they affect. It stays the same when a workload gets more or fewer
     /// proxies.
     pub digest: String,
+    /// Whether the zone ends the WebSockets and gRPC streams of a caller that loses its permission. A zone before 0.7 leaves them open.
+    pub closes_streams: bool,
 }
 
 impl Reply for ZonePlan {

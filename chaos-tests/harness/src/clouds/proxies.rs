@@ -95,10 +95,18 @@ impl Clouds {
             let server = Server::start(name.clone(), protocol, (ip, APPLICATION + port).into());
             servers.push(self.host(zone).run(server).await);
         }
-        let inbound = PORTS.map(|(port, _, name)| json!({"port": port, "servicePort": APPLICATION + port, "name": name, "protocol": name}));
-        self.start_sidecar(zone, (&name, "backend"), ip, json!({"inbound": inbound}))
-            .await?;
+        self.start_backend_sidecar(zone, number).await?;
         Ok(servers)
+    }
+
+    /// Starts only the sidecar of the instance `backend-<number>`.
+    ///
+    /// # Errors
+    /// If it does not become ready.
+    pub async fn start_backend_sidecar(&mut self, zone: &str, number: u8) -> anyhow::Result<()> {
+        let (name, ip) = (format!("backend-{number}"), Ipv4Addr::new(127, 0, 1, number));
+        let inbound = PORTS.map(|(port, _, name)| json!({"port": port, "servicePort": APPLICATION + port, "name": name, "protocol": name}));
+        self.start_sidecar(zone, (&name, "backend"), ip, json!({"inbound": inbound})).await
     }
 
     /// Starts the ingress `ingress-<number>` of zone west. It listens on `port`, and advertises port 10001 to other zones.

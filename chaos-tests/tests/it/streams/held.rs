@@ -1,6 +1,6 @@
 //! The three streams from the frontend to the backend, and the backend's WebSocket server.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -9,6 +9,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use ursa_harness::clouds::Clouds;
 use ursa_harness::clouds::proxies::Destination;
+use ursa_test_kit::links::Host;
 use ursa_test_kit::wait;
 use ursa_test_kit::workloads::{Body, Call, Caller, Outcome, Protocol, Server};
 
@@ -73,14 +74,18 @@ pub struct Streams {
 
 impl Streams {
     pub async fn open(clouds: &Clouds) -> Self {
-        let caller = async |protocol| clouds.caller(Destination::West, protocol).await.unwrap();
-        let (_, grpc, tcp) = (
-            caller(Protocol::Http1).await,
-            caller(Protocol::Grpc).await,
-            caller(Protocol::Tcp).await,
-        );
-        let address = (Ipv4Addr::LOCALHOST, Destination::West as u16 + WEBSOCKET);
-        let mut websocket = BufReader::new(clouds.east.run(TcpStream::connect(address)).await.unwrap());
+        for protocol in [Protocol::Http1, Protocol::Grpc, Protocol::Tcp] {
+            clouds.caller(Destination::West, protocol).await.unwrap();
+        }
+        Self::open_at(&clouds.east, Destination::West as u16).await
+    }
+
+    /// Opens the streams through the outbounds of a host, whose ports are those of the backend plus `offset`.
+    pub async fn open_at(host: &Host, offset: u16) -> Self {
+        let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, offset + port));
+        let grpc = host.run(Caller::start(Protocol::Grpc, address(GRPC))).await;
+        let tcp = host.run(Caller::start(Protocol::Tcp, address(TCP))).await;
+        let mut websocket = BufReader::new(host.run(TcpStream::connect(address(WEBSOCKET))).await.unwrap());
         let upgrade = "GET / HTTP/1.1\r\nhost: backend\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
         websocket.write_all(upgrade.as_bytes()).await.unwrap();
         let answer = wait::within("the upgrade", head(&mut websocket)).await;

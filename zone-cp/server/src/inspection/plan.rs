@@ -58,6 +58,7 @@ pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, chan
     let mut plan = ZonePlan {
         zone: world.zone.to_string(),
         proxies: before.meshes.values().map(|mesh| mesh.dataplanes.values().count()).sum(),
+        closes_streams: true,
         ..ZonePlan::default()
     };
     let mut comparer = Comparer::default();
@@ -91,8 +92,9 @@ pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, chan
         .map(|byte| format!("{byte:02x}"))
         .concat();
     plan.groups = groups.into_values().map(|(group, _)| group).collect();
+    let weight = |group: &ProxyGroup| (group.close_count > 0, group.proxy_count);
     plan.groups
-        .sort_by(|a, b| b.proxy_count.cmp(&a.proxy_count).then_with(|| a.proxies.cmp(&b.proxies)));
+        .sort_by(|a, b| weight(b).cmp(&weight(a)).then_with(|| a.proxies.cmp(&b.proxies)));
     (plan.changed, plan.group_count) = (plan.groups.iter().map(|group| group.proxy_count).sum(), plan.groups.len());
     plan.groups.truncate(SHOWN);
     Ok(plan)

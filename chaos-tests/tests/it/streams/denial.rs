@@ -1,0 +1,265 @@
+//! `ursactl deny` against callers that hold a WebSocket, a gRPC stream and a TCP session, from the backend's zone and from another one.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use ursa_harness::clouds::Clouds;
+use ursa_harness::clouds::proxies::{PORTS, identity};
+use ursa_harness::envoy_admin::EnvoyAdmin;
+use ursa_harness::mesh::topology::port;
+use ursa_test_kit::wait;
+use ursa_test_kit::workloads::{Call, Caller, Outcome, Protocol, SteadyCalls};
+
+use super::held::{self, GRPC, Streams, TCP, WEBSOCKET};
+use super::policies;
+
+const ALL_PORTS: [u16; 3] = [WEBSOCKET, GRPC, TCP];
+const PERIOD: Duration = Duration::from_millis(200);
+/// gRPC's status for a denied call.
+const PERMISSION_DENIED: i32 = 7;
+
+/// An instance of a workload that calls the backend in zone west.
+#[derive(Clone, Copy, Debug)]
+struct Instance {
+    workload: &'static str,
+    zone: &'static str,
+    /// Tells the addresses and outbound ports of a zone's instances apart.
+    number: u8,
+}
+
+const fn instance(workload: &'static str, zone: &'static str, number: u8) -> Instance {
+    Instance { workload, zone, number }
+}
+
+const DENIED: [Instance; 2] = [instance("store", "east", 1), instance("store", "west", 1)];
+const ALLOWED: [Instance; 2] = [instance("report", "east", 2), instance("report", "west", 2)];
+/// The denied workload in a zone that joins after the denial.
+const LATE: Instance = instance("store", "hub", 1);
+
+impl Instance {
+    fn name(self) -> String {
+        format!("{}-{}", self.workload, self.zone)
+    }
+
+    /// Returns the difference between an outbound's port and the backend's port.
+    fn offset(self) -> u16 {
+        20_000 + 1_000 * u16::from(self.number)
+    }
+
+    async fn start(self, clouds: &mut Clouds) {
+        let outbound = ALL_PORTS.map(|port| {
+            let backend =
+                json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "west"}, "port": port});
+            json!({"port": self.offset() + port, "backendRef": backend})
+        });
+        let networking = json!({"inbound": [{"port": 80, "servicePort": 9000, "protocol": "http"}], "outbound": outbound});
+        let (name, ip) = (self.name(), Ipv4Addr::new(127, 0, 2, self.number));
+        clouds
+            .start_sidecar(self.zone, (&name, self.workload), ip, networking)
+            .await
+            .unwrap();
+    }
+
+    /// Returns a client for each of the backend's ports.
+    async fn callers(self, clouds: &Clouds) -> Vec<(Protocol, Caller)> {
+        let mut callers = Vec::new();
+        for (port, protocol, _) in PORTS {
+            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.offset() + port));
+            callers.push((protocol, clouds.host(self.zone).run(Caller::start(protocol, address)).await));
+        }
+        callers
+    }
+
+    /// Waits until a call in each protocol has the expected outcome.
+    async fn expect(self, clouds: &Clouds, what: &str, is_expected: fn(Protocol, &Outcome) -> bool) {
+        for (protocol, caller) in self.callers(clouds).await {
+            let (what, call) = (format!("{self:?} {what} in {protocol:?}"), async || {
+                caller.call(Call::default()).await
+            });
+            wait::for_state(&what, call, |outcome| is_expected(protocol, outcome)).await;
+        }
+    }
+
+    async fn gets_in(self, clouds: &Clouds) {
+        self.expect(clouds, "gets in", |_, outcome| outcome.is_ok()).await;
+    }
+
+    /// Waits for the backend's own refusal, which proves that the calls arrive there.
+    async fn is_refused(self, clouds: &Clouds) {
+        let is_refusal = |protocol, outcome: &Outcome| match protocol {
+            Protocol::Tcp => !outcome.is_ok(),
+            Protocol::Grpc => outcome.grpc_status.is_some_and(|code| code as i32 == PERMISSION_DENIED),
+            _ => outcome.status == Some(403),
+        };
+        self.expect(clouds, "is refused", is_refusal).await;
+    }
+
+    async fn call_steadily(self, clouds: &Clouds, protocols: &[Protocol]) -> Vec<SteadyCalls> {
+        let callers = self
+            .callers(clouds)
+            .await
+            .into_iter()
+            .filter(|(protocol, _)| protocols.contains(protocol));
+        Vec::from_iter(callers.map(|(_, caller)| caller.call_steadily(Call::default(), PERIOD)))
+    }
+}
+
+/// Runs `ursactl`, which must succeed. Returns its standard output and its standard error.
+async fn ursactl(clouds: &Clouds, words: &str) -> (String, String) {
+    let (succeeded, output, notes) = clouds.ursactl_with_notes(&Vec::from_iter(words.split(' '))).await.unwrap();
+    eprintln!("$ ursactl {words}\n{notes}{output}");
+    assert!(succeeded, "{words}");
+    (output, notes)
+}
+
+async fn backend_counter(clouds: &Clouds, is_counted: impl Fn(&str) -> bool) -> u64 {
+    let admin = EnvoyAdmin::in_work_dir(&clouds.paths.data.join("backend-1"));
+    admin.stats().await.unwrap().sum(is_counted)
+}
+
+/// Waits until the proxies run their newest configuration, and the backend has closed what it is going to close.
+async fn settle(clouds: &Clouds) {
+    let global = clouds.node(1).unwrap();
+    let in_effect = async || global.get("/_in-effect?wait=2s").await.unwrap();
+    wait::for_state("all is in effect", in_effect, |answer: &Value| answer["inEffect"] == true).await;
+    let draining = async || backend_counter(clouds, |name| name.starts_with("listener_manager.") && name.ends_with("_draining")).await;
+    wait::for_state("the backend drains nothing", draining, |count| *count == 0).await;
+}
+
+/// Opens the streams of these instances, and adds them to `all`, which must have all open streams.
+async fn open(clouds: &Clouds, instances: &[Instance], mut all: Vec<(Instance, Streams)>) -> Vec<(Instance, Streams)> {
+    for instance in instances {
+        instance.gets_in(clouds).await;
+        all.push((*instance, Streams::open_at(clouds.host(instance.zone), instance.offset()).await));
+    }
+    let running = async || backend_counter(clouds, |name| name == "cluster.self_inbound_dp_grpc.upstream_rq_active").await;
+    wait::for_state("the gRPC streams run", running, |count| *count == all.len() as u64).await;
+    all
+}
+
+/// Asserts that exactly the streams to the ports `closed` end.
+async fn expect_closed(clouds: &Clouds, all: &[(Instance, Streams)], closed: &[u16], cause: &str) {
+    settle(clouds).await;
+    for (instance, streams) in all {
+        let (what, ended) = (format!("{cause}: the streams of {instance:?}"), async || streams.closed().await);
+        let ended = wait::for_state(&what, ended, |ended| closed.iter().all(|port| ended.contains(port))).await;
+        assert_eq!(ended, closed, "{what}");
+    }
+}
+
+/// Stops steady calls, and asserts that all of them have succeeded, or none.
+async fn expect_outcomes(all: Vec<SteadyCalls>, succeed: bool) {
+    for calls in all {
+        let outcomes = calls.stop().await;
+        let unexpected = Vec::from_iter(outcomes.iter().filter(|outcome| outcome.is_ok() != succeed));
+        assert!(!outcomes.is_empty() && unexpected.is_empty(), "{unexpected:?}");
+    }
+}
+
+/// Denies the caller while everybody holds streams. All streams end, as the command says, and no plain call of the others fails.
+async fn deny_during_streams(clouds: &Clouds, command: &str, streams: &[(Instance, Streams)]) {
+    let mut plain = Vec::new();
+    for instance in ALLOWED {
+        plain.extend(instance.call_steadily(clouds, &[Protocol::Http1, Protocol::Grpc]).await);
+    }
+    let (_, notes) = ursactl(clouds, command).await;
+    // The other proxies have ports too, but nothing has allowed the caller there.
+    let places = Vec::from_iter(notes.lines().filter(|line| line.starts_with("  ")));
+    assert_eq!(places, ["  west: backend-1 at 81, 80, 82"], "{notes}");
+    assert!(notes.contains("also the streams and TCP sessions of other callers"), "{notes}");
+    expect_closed(clouds, streams, &ALL_PORTS, command).await;
+    expect_outcomes(plain, true).await;
+}
+
+/// Writes the folder of a pipeline, and applies it. It allows `store` by name, and all workloads by a prefix.
+async fn start_pipeline(clouds: &Clouds) {
+    let folder = clouds.paths.data.join("git");
+    std::fs::create_dir(&folder).unwrap();
+    let everybody = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]);
+    let by_prefix = policies::permission("everybody", json!({"allow": everybody}));
+    std::fs::write(folder.join("everybody.yaml"), by_prefix.to_string()).unwrap();
+    let dry_run = async || clouds.ursactl(&["allow", "store", "backend", "--dry-run"]).await.unwrap().1;
+    let names_both = |text: &String| {
+        ["east", "west"]
+            .iter()
+            .all(|zone| text.contains(&format!("spiffe://default.{zone}.")))
+    };
+    let by_name = wait::for_state("`allow` knows both instances", dry_run, names_both).await;
+    std::fs::write(folder.join("store.yaml"), by_name).unwrap();
+    ursactl(clouds, "apply -f git --set git").await;
+}
+
+async fn restart_sidecars(clouds: &mut Clouds, instances: &[Instance]) {
+    let names = instances.iter().map(|instance| instance.name()).chain(["backend-1".to_owned()]);
+    for mut sidecar in Vec::from_iter(names.map(|name| clouds.signal(&name, Signal::SIGTERM).unwrap())) {
+        sidecar.wait().await.unwrap();
+    }
+    for instance in instances {
+        instance.start(clouds).await;
+    }
+    clouds.start_backend_sidecar("west", 1).await.unwrap();
+}
+
+#[tokio::test]
+async fn denied_caller_loses_its_streams_and_never_gets_back_in() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
+        return;
+    };
+    clouds.proxy_environment.push(("KUMA_DATAPLANE_DRAIN_TIME", "3s".into()));
+    clouds.start_global(port::KDS).await.unwrap();
+    clouds.node(1).unwrap().put(identity()).await.unwrap();
+    for zone in ["east", "west"] {
+        clouds.start_zone(zone, port::KDS, &[]).await.unwrap();
+    }
+    let mut servers = clouds.start_backend(1).await.unwrap();
+    let _web = held::replace_web_server(&clouds, &mut servers[0]).await;
+    clouds.start_ingress(1, port::INGRESS).await.unwrap();
+    let (first, stores) = ([DENIED, ALLOWED].concat(), [&DENIED[..], &[LATE]].concat());
+    for instance in &first {
+        instance.start(&mut clouds).await;
+    }
+    start_pipeline(&clouds).await;
+
+    let streams = open(&clouds, &first, Vec::new()).await;
+    deny_during_streams(&clouds, "deny store backend", &streams).await;
+
+    // From here on, the denied workload tries all the time.
+    let mut attempts = Vec::new();
+    for instance in &stores {
+        attempts.extend(instance.call_steadily(&clouds, &PORTS.map(|port| port.1)).await);
+    }
+    let streams = open(&clouds, &ALLOWED, Vec::new()).await;
+    ursactl(&clouds, "apply -f git --set git").await;
+    ursactl(&clouds, "apply -f git --set git --prune").await;
+    clouds.start_zone("hub", port::KDS, &[]).await.unwrap();
+    LATE.start(&mut clouds).await;
+    for instance in &stores {
+        instance.is_refused(&clouds).await;
+    }
+    clouds.signal("west", Signal::SIGTERM).unwrap().wait().await.unwrap();
+    clouds.start_zone("west", port::KDS, &[]).await.unwrap();
+    expect_closed(&clouds, &streams, &[], "the pipeline runs, a zone joins and a zone restarts").await;
+
+    restart_sidecars(&mut clouds, &[&first[..], &[LATE]].concat()).await;
+    let streams = open(&clouds, &ALLOWED, Vec::new()).await;
+    for instance in &stores {
+        instance.is_refused(&clouds).await;
+    }
+    expect_outcomes(attempts, false).await;
+
+    ursactl(&clouds, "deny store backend --lift").await;
+    expect_closed(&clouds, &streams, &[], "the denial is lifted").await;
+
+    let streams = open(&clouds, &stores, streams).await;
+    deny_during_streams(&clouds, "deny store", &streams).await;
+    for instance in &stores {
+        instance.is_refused(&clouds).await;
+    }
+    ursactl(&clouds, "deny store --lift").await;
+    for instance in &stores {
+        instance.gets_in(&clouds).await;
+    }
+}
