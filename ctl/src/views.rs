@@ -1,8 +1,11 @@
 //! Defines the table columns of each resource type, and computes their cells. Does no I/O.
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 use serde_json::Value;
 use ursa_ctl_client::client::typed;
 use ursa_model::kind::mesh_service::MeshServiceStatus;
+use ursa_model::kind::mesh_traffic_permission::{Access, MeshTrafficPermission, SpiffeIdMatchType};
 use ursa_model::kind::rollout::{Phase, RolloutStatus};
 use ursa_model::{Labels, kind::mesh_identity::MeshIdentityStatus};
 
@@ -31,7 +34,7 @@ impl StatusText {
 pub(crate) fn table(kind: &Kind, resources: &[Value], meshes: bool, wide: bool) -> Table {
     let head = head(kind, meshes, wide);
     let mut table = Table::new(head.iter().copied());
-    if head.last() == Some(&"WHY") {
+    if matches!(head.last(), Some(&("WHY" | "CALLERS"))) {
         table = table.with_text();
     }
     for resource in resources {
@@ -74,6 +77,9 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     if wide {
         head.extend(["CHANGED", "LABELS", "KRI"]);
         head.extend(has_display_name(kind).then_some("STORED-NAME"));
+    }
+    if kind.name == "MeshTrafficPermission" {
+        head.extend(["DECISION", "CALLERS"]);
     }
     head
 }
@@ -121,6 +127,8 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "LABELS") => labels(resource).join(",").into(),
         (_, "WORKLOAD") => reported_workload(resource).into(),
         (_, "TARGET") => target(resource).into(),
+        (_, "DECISION") => decision(resource),
+        (_, "CALLERS") => callers(resource).into(),
         ("Rollout", "STATUS") => status(resource).map_or_else(
             || StatusText::of(resource).phase.into(),
             |status: RolloutStatus| phase(status.phase),
@@ -175,6 +183,51 @@ fn target(policy: &Value) -> String {
     shown.extend(labels.iter().chain(&tags).map(|(name, value)| format!("{name}={value}")));
     shown.retain(|part| !part.is_empty());
     shown.join(" ")
+}
+
+/// Returns the entries of a permission that allow calls, and those that deny calls.
+fn entries(permission: &Value) -> [Vec<Access>; 2] {
+    let (mut allow, mut deny) = (Vec::new(), Vec::new());
+    for rule in typed::<MeshTrafficPermission>(&permission["spec"]).unwrap_or_default().rules {
+        allow.extend(rule.default.allow.into_iter().chain(rule.default.allow_with_shadow_deny));
+        deny.extend(rule.default.deny);
+    }
+    [allow, deny]
+}
+
+fn decision(permission: &Value) -> Cell {
+    match entries(permission).map(|list| !list.is_empty()) {
+        [true, true] => Cell::from("both").colour(Colour::Yellow),
+        [true, false] => Cell::from("allow"),
+        [false, true] => Cell::from("deny").colour(Colour::Red),
+        [false, false] => Cell::default(),
+    }
+}
+
+/// Formats the callers of an entry, such as `web`, `web.shop (GET /cart)` or `spiffe://default.*`.
+fn caller(entry: &Access) -> String {
+    let name = match &entry.spiffe_id {
+        None => "*".to_owned(),
+        Some(id) if id.kind == SpiffeIdMatchType::Prefix => format!("{}*", id.value),
+        Some(id) => match Vec::from_iter(id.value.split('/').skip(3))[..] {
+            ["workload", name] => name.to_owned(),
+            ["ns", namespace, "sa", account] => format!("{account}.{namespace}"),
+            _ => id.value.clone(),
+        },
+    };
+    match entry.requests() {
+        requests if requests.is_empty() => name,
+        requests => format!("{name} ({requests})"),
+    }
+}
+
+/// Formats the callers of a permission. If it both allows and denies, each list has its decision in front, and the denied callers come first.
+fn callers(permission: &Value) -> String {
+    let [allowed, denied] = entries(permission).map(|list| ursa_diagnosis::listed(BTreeSet::from_iter(list.iter().map(caller))));
+    match allowed.is_empty() || denied.is_empty() {
+        true => allowed + &denied,
+        false => format!("deny {denied}; allow {allowed}"),
+    }
 }
 
 /// The phase of a rollout, in its colour.
@@ -232,6 +285,34 @@ mod tests {
         assert_eq!(cell("Rollout", &rollout, "WHY"), Cell::from("it waits"));
         let service = json!({"spec": {"state": "Asleep", "ports": [{"port": 80}]}});
         assert_eq!(cell("MeshService", &service, "PORTS"), Cell::from("80"));
+    }
+
+    #[test]
+    fn permissions_show_their_decision_and_callers_after_the_released_columns() {
+        let kind = Kind {
+            name: "MeshTrafficPermission".to_owned(),
+            policy: Some(json!({})),
+            ..Kind::default()
+        };
+        let exact = |id: &str| json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://default.{id}")}});
+        let everybody = json!({"spiffeID": {"type": "Prefix", "value": "spiffe://default."}});
+        let admin = json!({"path": {"type": "Prefix", "value": "/admin"}});
+        let all = [
+            ("a", json!({"allow": [exact("east/ns/shop/sa/web")]})),
+            ("b", json!({"deny": [exact("east/workload/report"), exact("west/workload/report")]})),
+            ("c", json!({"allow": [everybody], "deny": [admin]})),
+            ("d", json!({"allowWithShadowDeny": [exact("east/other")]})),
+        ]
+        .map(|(name, conf)| json!({"name": name, "spec": {"rules": [{"default": conf}]}}));
+        assert_eq!(
+            table(&kind, &all, false, false).render(None, Paint(false)),
+            "NAME  TARGET  DECISION  CALLERS\n\
+             a     Mesh    allow     web.shop\n\
+             b     Mesh    deny      report\n\
+             c     Mesh    both      deny * (/admin/*); allow spiffe://default.*\n\
+             d     Mesh    allow     spiffe://default.east/other\n"
+        );
+        assert!(head(&kind, false, true).ends_with(&["AGE", "CHANGED", "LABELS", "KRI", "DECISION", "CALLERS"]));
     }
 
     #[test]

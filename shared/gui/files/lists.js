@@ -4,6 +4,7 @@ import { Services } from './catalog.js';
 import { Health } from './health.js';
 import { useLost } from './lost.js';
 import { Ago, List, Problem, isWritable, listPath, nameOf, namespaceOf, to, useAnswer, zoneOf } from './parts.js';
+import { PERMISSION_COLUMNS } from './permissions.js';
 import { useRevisionOf } from './runs.js';
 import { isService } from './services.js';
 
@@ -30,7 +31,8 @@ const PROXIES = [
 
 const CONNECTED = ['Proxies connected', ({ status }) => status?.dataplaneProxies && `${status.dataplaneProxies.connected ?? 0} of ${status.dataplaneProxies.total ?? 0}`];
 
-const columnsOf = (mesh, collection) => [NAMESPACE, ...(collection === 'workloads' ? [CONNECTED] : []), ...(mesh ? [] : [MESH]), ZONE, CHANGED];
+const columnsOf = (mesh, collection) => [NAMESPACE, ...(collection === 'workloads' ? [CONNECTED] : []), ...(mesh ? [] : [MESH]), ZONE, CHANGED,
+  ...PERMISSION_COLUMNS];
 
 /** Lists the proxies of a mesh, of a zone, or all. The lost proxies come first. */
 export function Proxies({ mesh, zone, empty }) {

@@ -3,6 +3,7 @@ import { html } from './preact.js';
 import { get, getAll } from './api.js';
 import { CHANGED, NAMESPACE } from './lists.js';
 import { Badge, LocalList, Shown, nameOf, namespaceOf, to, zoneOf } from './parts.js';
+import { PERMISSION_COLUMNS, permissionWords } from './permissions.js';
 import { RolloutLines } from './rollouts.js';
 
 /** Reads the policies of each type that has any. `path` is the API path of the insight that counts them. */
@@ -31,9 +32,10 @@ const COLUMNS = [
   ['Mesh', ({ mesh }) => mesh, '', ({ mesh }) => mesh !== 'default'],
   ['Zone', zoneOf, '', zoneOf],
   CHANGED,
+  ...PERMISSION_COLUMNS,
 ];
 
-const textOf = (policy) => [nameOf(policy), policy.type, targetOf(policy), namespaceOf(policy), zoneOf(policy)].join(' ');
+const textOf = (policy) => [nameOf(policy), policy.type, targetOf(policy), namespaceOf(policy), zoneOf(policy), permissionWords(policy)].join(' ');
 
 export const Policies = () => html`<div class="title"><h1>Policies</h1><a class="button" href=${to('apply')}>Add or change</a></div>
   <${RolloutLines} />

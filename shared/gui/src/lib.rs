@@ -49,6 +49,7 @@ pub const FILES: &[(&str, &[u8])] = files![
     "outside.js",
     "overview.js",
     "parts.js",
+    "permissions.js",
     "plan.js",
     "policies.js",
     "preact.js",
