@@ -199,12 +199,16 @@ groups:
             See docs/operate/troubleshooting.md#503-504-429-or-slow
 
       # For services that are not HTTP. Of HTTP services the requests are judged, above.
+      # A denied connection counts as failed, so the rule leaves out the callers that are refused on purpose.
       - alert: UrsaConnectionsFail
         expr: |
-          sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_connections_total{outcome!="established"}[3m]))
-            / sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_connections_total[3m]))
+          sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_connections_total{outcome!="established"}[3m])
+              unless ignoring (outcome) max_over_time(ursa_client_refused_on_purpose[3m]))
+            / sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_connections_total[3m])
+              unless ignoring (outcome) max_over_time(ursa_client_refused_on_purpose[3m]))
           > 0.05
-          and sum by (mesh, service_peer_name, service_peer_zone) (increase(ursa_client_connections_total{outcome!="established"}[3m])) > 10
+          and sum by (mesh, service_peer_name, service_peer_zone) (increase(ursa_client_connections_total{outcome!="established"}[3m])
+              unless ignoring (outcome) max_over_time(ursa_client_refused_on_purpose[3m])) > 10
           unless sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_requests_total[3m])) > 0
         for: 5m
         labels: { severity: critical }

@@ -176,6 +176,23 @@ tests:
           - { value: 1, labels: 'ALERTS{alertname="UrsaCallsFail", alertstate="firing", severity="critical", mesh="default", service_peer_name="api", service_peer_zone="west"}' }
           - { value: 1, labels: 'ALERTS{alertname="UrsaConnectionsFail", alertstate="firing", severity="critical", mesh="default", service_peer_name="db", service_peer_zone="east"}' }
 
+  # A denial refuses all connections of report. Only at queue, an allowed caller fails too.
+  - interval: 1m
+    input_series:
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="report", service_peer_name="db", service_peer_zone="east", outcome="failed"}', values: '0+900x30' }
+      - { series: 'ursa_client_refused_on_purpose{mesh="default", zone="east", service_name="report", service_peer_name="db", service_peer_zone="east"}', values: '1+0x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_zone="east", outcome="failed"}', values: '0+0x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_zone="east", outcome="established"}', values: '0+40x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="report", service_peer_name="queue", service_peer_zone="east", outcome="failed"}', values: '0+900x30' }
+      - { series: 'ursa_client_refused_on_purpose{mesh="default", zone="east", service_name="report", service_peer_name="queue", service_peer_zone="east"}', values: '1+0x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="queue", service_peer_zone="east", outcome="failed"}', values: '0+10x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="queue", service_peer_zone="east", outcome="established"}', values: '0+40x30' }
+    promql_expr_test:
+      - eval_time: 30m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="UrsaConnectionsFail", alertstate="firing", severity="critical", mesh="default", service_peer_name="queue", service_peer_zone="east"}' }
+
   # Calls took less than 50 ms yesterday, and take up to a second from minute 1500 on.
   - interval: 1m
     input_series:

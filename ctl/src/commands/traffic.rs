@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use ursa_api::{alarms::AlarmList, lists::Page};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_diagnosis::incident::{Incident, Incidents};
+use ursa_diagnosis::incident::{Blame, Incident, Incidents};
 use ursa_diagnosis::services::Services;
 use ursa_model::read::nearest;
 use ursa_traffic::picture::{AcceptedCalls, EdgeFigures, Figures, Missing, TrafficSummary, ZoneFigures};
@@ -359,7 +359,11 @@ fn sentence(incident: &Incident, paint: Paint) -> String {
         summary, reason, advice, ..
     } = plain.as_ref().unwrap_or(incident);
     let colour = if incident.is_acute() { Colour::Red } else { Colour::Yellow };
-    let certainty = if incident.alarm.certain { "" } else { "maybe: " };
+    let certainty = match (incident.alarm.certain, incident.blame) {
+        (true, _) => "",
+        (false, Blame::Denial) => "notice: ",
+        (false, _) => "maybe: ",
+    };
     let since = &incident.since;
     let head = format!(
         "{certainty}{summary}, since {} UTC ({} ago)",

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use ursa_model::Timestamp;
+use ursa_model::{Resource, Timestamp};
+use ursa_rollout::refusals::RefusalJudge;
 use ursa_traffic::{
     Callee, Caller, Edge, Reason,
     alarms::{self, Alarm},
@@ -31,6 +32,7 @@ mod changes;
 mod denials;
 mod effects;
 mod instances;
+mod intended;
 mod paths;
 #[cfg(test)]
 mod tests;
@@ -79,6 +81,8 @@ pub enum Blame {
     Deploy,
     /// A host outside of the mesh.
     Outside,
+    /// The permissions refuse the calls on purpose. Such an incident is always a notice.
+    Denial,
     #[default]
     #[serde(other)]
     Unknown,
@@ -464,6 +468,9 @@ fn join_by_ingress(incidents: Vec<Incident>) -> Vec<Incident> {
 
 /// Builds and explains the incidents. Alarms come before notices, and root causes before their consequences.
 pub fn of(evidence: &Evidence) -> Incidents {
+    let judge = RefusalJudge::new(&evidence.catalog);
+    let (rest, notices) = intended::separate(evidence, &judge);
+    let evidence = &rest;
     let mut incidents: Vec<Incident> = alarms::of(&evidence.findings).into_iter().map(Incident::new).collect();
     let all = if incidents.is_empty() {
         Vec::new()
@@ -485,7 +492,8 @@ pub fn of(evidence: &Evidence) -> Incidents {
             continue;
         };
         let edges = incident.alarm.edges.clone();
-        let change = history.examine(&mut incident.alarm, |resource| paths.applies(resource, &edges, *service));
+        let applies = |resource: &Resource| paths.applies(resource, &edges, *service) && !judge.denies_only_others(resource, &edges);
+        let change = history.examine(&mut incident.alarm, applies);
         incident.summary = summary(&incident.alarm);
         let zone = incident.alarm.service.zone.clone();
         let known = ingresses
@@ -530,7 +538,11 @@ pub fn of(evidence: &Evidence) -> Incidents {
         incidents[index].explain(Blame::Dependency, &reason, advice);
         incidents[index].root = Some(root);
     }
+    for (incident, service) in incidents.iter_mut().zip(&services) {
+        intended::mention(incident, *service, &notices);
+    }
     let mut alarms = join_by_ingress(incidents);
+    alarms.extend(notices);
     alarms.retain(|incident| incident.alarm.certain || incident.alarm.unknown.is_none());
     alarms.sort_by_key(|incident| (!incident.is_acute(), !incident.alarm.certain, incident.root.is_some()));
     let findings = evidence.findings.iter().filter_map(|window| window.findings.as_ref());

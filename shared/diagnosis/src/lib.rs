@@ -36,4 +36,5 @@ pub use codes::{Code, Sent};
 pub use evidence::{Evidence, LostProxy, caller, with_accounts};
 pub use finding::{Finding, Subject, Verdict, listed};
 pub use objects::OBJECT_EVENTS;
+pub use ursa_rollout::refusals::RefusalJudge;
 pub use ursa_traffic::verdict::{Assessment, Proof};

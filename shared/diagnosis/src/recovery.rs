@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use ursa_rollout::refusals::{IntendedRefusal, RefusalJudge};
 use ursa_traffic::{
     Callee, Caller, Counts, Edge, Window,
     alarms::{self, Alarm, percent},
@@ -65,7 +66,7 @@ impl Baseline {
                 share: (alarm.share * 100.0).round() / 100.0,
                 is_pool: alarm.counts.stalls() > 0 && alarm.edges.iter().all(|edge| edge.to == *to),
                 since: alarm.since,
-                usual_share: (alarm.usual_share * 1e4).round() / 1e4,
+                usual_share: (alarm.expected_share * 1e4).round() / 1e4,
                 usual_p95: alarm.usual_p95,
             };
             all.entry((&from.zone, to.without_port()))
@@ -92,6 +93,21 @@ impl Baseline {
 
     fn is_called_by(&self, edge: &Edge) -> bool {
         edge.mesh == self.mesh && edge.to.name == self.service.name && edge.to.without_port() == self.service
+    }
+
+    /// Returns the baseline without the callers that are `denied`, and without the ports that they call. `None` if no caller is left.
+    fn without(&self, denied: &[(Edge, Kind)]) -> Option<Self> {
+        let mut rest = self.clone();
+        for (edge, kind) in denied {
+            if *kind == self.what && self.is_called_by(edge) && self.ports.contains(&edge.to.port) && self.callers.contains(&edge.from) {
+                rest.callers.remove(&edge.from);
+                rest.ports.remove(&edge.to.port);
+            }
+        }
+        if rest.ports.is_empty() {
+            rest.ports.clone_from(&self.ports);
+        }
+        (!rest.callers.is_empty()).then_some(rest)
     }
 
     /// Returns the number of bad calls, and what happens to them.
@@ -150,12 +166,20 @@ impl Baseline {
 pub struct Recovery {
     findings: Vec<Window>,
     calls: Vec<Window>,
+    /// The edges whose calls a denial refuses. No alarm waits for them.
+    denied: Vec<(Edge, Kind)>,
 }
 
 impl Recovery {
     pub fn of(evidence: &Evidence) -> Self {
+        let mut findings = evidence.findings.clone();
+        let mut intended = RefusalJudge::new(&evidence.catalog).take_intended(&mut findings);
+        // A zone that has lost its records takes a former caller for a stranger, so that proves nothing about an open alarm.
+        intended.remove(&IntendedRefusal::Stranger);
+        let denied = intended.into_values().flatten();
         Self {
-            findings: evidence.findings.clone(),
+            findings,
+            denied: denied.filter_map(|one| Some((one.edge, one.troubles.first()?.kind))).collect(),
             calls: evidence.calls.clone(),
         }
     }
@@ -201,6 +225,9 @@ impl Recovery {
         if own.is_none() {
             return Assessment::unknown(format!("the calls from zone {zone} are not known"));
         }
+        let Some(baseline) = baseline.without(&self.denied) else {
+            return Assessment::of(Proof::Accepted);
+        };
         let flows = self
             .calls
             .iter()

@@ -8,7 +8,7 @@ use ursa_traffic::{TrafficSummary, alarms::percent, detector, picture::ListOptio
 use crate::{
     Evidence,
     health::{Health, State},
-    incident::Incident,
+    incident::{Blame, Incident},
     services::{ServiceHealth, Services, by_proxies},
 };
 
@@ -37,6 +37,7 @@ pub(crate) fn bad_calls(service: &ServiceHealth) -> Option<String> {
 /// of a service whose proxies are unknown.
 fn add_calls(service: &mut ServiceHealth, incident: Option<&Incident>) {
     let (state, calls) = match (incident, bad_calls(service)) {
+        (Some(incident), _) if incident.blame == Blame::Denial => (State::Degraded, format!("{}. {}", incident.summary, incident.reason)),
         (Some(incident), _) => {
             let alarm = &incident.alarm;
             let is_failing = incident.is_acute() && alarm.what != detector::Kind::Slow;

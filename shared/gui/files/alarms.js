@@ -5,7 +5,8 @@ import { useLive } from './live.js';
 import { Ago, Badge, Words, to } from './parts.js';
 import { idOf, keyOf } from './services.js';
 
-const alarmKey = ({ what, mesh, service }) => `${what} ${keyOf(mesh, service)}`;
+// A service can have a notice for each denial, beside its alarm.
+const alarmKey = ({ what, mesh, service, blame, reason }) => `${blame === 'denial' ? reason : what} ${keyOf(mesh, service)}`;
 
 /** Returns the services that an alarm is about. An alarm about an ingress has several. */
 export const servicesOf = ({ service, services }) => services ?? [service];

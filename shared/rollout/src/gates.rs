@@ -372,7 +372,7 @@ impl Comparison<'_> {
             ..Counts::default()
         };
         for (edge, counts) in &self.now.edges {
-            if measure != Measure::Refused && self.scope.may_reach_unready_pods(edge) {
+            if (measure != Measure::Refused && self.scope.may_reach_unready_pods(edge)) || self.scope.is_denied(edge, counts) {
                 continue;
             }
             let has_changes = self.scope.of_edge(edge).has_changes();
@@ -502,7 +502,7 @@ impl Comparison<'_> {
         let touched = |edge: &Edge| Some(self.scope.of_caller(edge)).filter(|exposure| *exposure > crate::scope::Exposure::Never);
         let Baseline { wave, last_seconds, .. } = self.before;
         let mut with_outcomes = BTreeSet::new();
-        for (edge, counts) in &wave.edges {
+        for (edge, counts) in wave.edges.iter().filter(|(edge, counts)| !self.scope.is_denied(edge, counts)) {
             if counts.classified > 0 {
                 with_outcomes.insert(&edge.from);
                 let is_quiet = last_seconds.edges.get(edge).is_none_or(|counts| counts.calls() == 0);
@@ -524,7 +524,7 @@ impl Comparison<'_> {
                 *baseline += float(counts.calls());
             }
         }
-        for (edge, counts) in &self.now.edges {
+        for (edge, counts) in self.now.edges.iter().filter(|(edge, counts)| !self.scope.is_denied(edge, counts)) {
             if let Some([calls, ..]) = touched(edge).and_then(|exposure| callers.get_mut(&(&edge.from, exposure.has_changes()))) {
                 *calls += float(counts.calls());
             }

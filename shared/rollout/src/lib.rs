@@ -19,6 +19,7 @@ mod effect;
 pub mod gates;
 mod progress;
 mod proxies;
+pub mod refusals;
 pub mod relays;
 mod sample;
 mod scope;

@@ -30,7 +30,7 @@ use ursa_questions::in_effect::Lagging;
 use ursa_state::Catalog;
 use ursa_traffic::{Callee, Caller, Counts, Edge, ledger::RECENT};
 
-use crate::{Active, Sample, float};
+use crate::{Active, Sample, float, refusals::RefusalJudge};
 
 /// Calls have moved to other zones if the share of those zones has risen by this much.
 const MOVED: f64 = 0.05;
@@ -87,6 +87,8 @@ pub struct Scope {
     /// The scope of the changes of MeshTLS alone. `None` if there are none, or if the rollout ignores the gate `volume`, with which
     /// `ursactl lock --strict` cuts off callers without a sidecar on purpose.
     tls: Option<Box<Scope>>,
+    /// Finds the calls that a stored denial refuses. They say nothing about the changes.
+    refusals: Option<Arc<RefusalJudge>>,
     mesh: String,
 }
 
@@ -271,8 +273,14 @@ impl Scope {
         Self {
             access: part(Gate::Refused, |kind| ACCESS_KINDS.contains(&kind)),
             tls: part(Gate::Volume, |kind| kind == Kind::MeshTLS),
+            refusals: Some(Arc::new(RefusalJudge::new(catalog))),
             ..Self::in_wave(rollout, wave, catalog)
         }
+    }
+
+    /// Whether a stored `deny` entry names the caller of `edge`, so that its calls are no evidence for or against the changes.
+    pub(crate) fn is_denied(&self, edge: &Edge, counts: &Counts) -> bool {
+        self.refusals.as_ref().is_some_and(|judge| judge.is_denied(edge, counts))
     }
 
     /// Returns a scope in which all calls of these callers, and all calls to these services, have the changes.

@@ -388,7 +388,8 @@ fn lacks_numbers(rollout: &Active, scope: &Scope, sample: &Sample) -> Option<Str
     if let Some(why) = sample.missing_zone(|zone| needed > 0 && is_named(zone)) {
         return Some(why);
     }
-    let edges = sample.edges.iter().filter(|(edge, _)| !scope.may_reach_unready_pods(edge));
+    let edges = sample.edges.iter();
+    let edges = edges.filter(|(edge, counts)| !scope.may_reach_unready_pods(edge) && !scope.is_denied(edge, counts));
     let calls: f64 = edges.map(|(edge, counts)| float(counts.calls()) * scope.share_of_wave(edge)).sum();
     let calls = calls.floor().abs();
     (calls < float(needed))

@@ -42,7 +42,11 @@ pub struct Alarm {
     pub calls_per_second: f64,
     /// Fraction of the calls in the last minute that were bad (failed, refused or slow, by the kind of alarm), from 0 to 1.
     pub share: f64,
+    /// Fraction of bad calls that was counted before the alarm.
     pub usual_share: f64,
+    /// The detector's estimate of the usual fraction. A recovery is compared with it.
+    #[serde(skip)]
+    pub expected_share: f64,
     /// The 95th percentile of the latency, in milliseconds. It is set only in an alarm about slow calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub p95: Option<f64>,
@@ -154,7 +158,6 @@ impl Alarm {
             (Some(seconds), _) => format!("recovering, no bad call for {seconds} s"),
             (_, Some((now, usual))) if now > usual => format!("p95 {now} ms, usually {usual} ms"),
             (_, Some((_, usual))) => format!("{} took longer than the usual p95 of {usual} ms", percent(self.share)),
-            // Print "almost none" if the usual share of bad calls is tiny. That share is an estimate, so it is never exactly zero.
             _ if self.usual_share < 0.005 => format!("{}, usually almost none", percent(self.share)),
             _ => format!("{}, usually {}", percent(self.share), percent(self.usual_share)),
         }
@@ -314,7 +317,10 @@ fn changes(zones: &[&Findings], edges: &[&DegradedEdge]) -> Vec<Change<usize>> {
     }
     let changes = changes.into_values().map(|(revision, touched, others)| Change {
         revision,
-        touched: touched.into_iter().collect(),
+        touched: touched
+            .into_iter()
+            .filter(|(edge, _)| edges.get(*edge).is_none_or(|one| !one.troubles.is_empty()))
+            .collect(),
         others,
     });
     changes.collect()
@@ -326,7 +332,8 @@ fn causes(edges: &[&DegradedEdge], changes: &[Change<usize>]) -> Vec<Vec<Cause>>
     let health = |edge: &usize| -> Option<Health> { edges.get(*edge).map(|noticed| noticed.health) };
     let service = |edge: usize| (&edges[edge].edge.mesh, edges[edge].edge.to.without_port());
     let mut services: BTreeMap<_, (Vec<_>, Vec<Change<usize>>)> = BTreeMap::new();
-    for (at, DegradedEdge { edge, .. }) in edges.iter().enumerate() {
+    // An edge has no trouble if its refusals are intended. It says nothing about the cause of the others.
+    for (at, DegradedEdge { edge, .. }) in edges.iter().enumerate().filter(|(_, one)| !one.troubles.is_empty()) {
         services.entry(service(at)).or_default().0.push(Affected {
             edge: at,
             caller: (&edge.from.zone, &edge.from.namespace, &edge.from.workload),
@@ -359,7 +366,7 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
     let mut callers = BTreeSet::new();
     let (mut certain, mut since) = (false, u64::MAX);
     let (mut usual, mut usual_p95, mut share, mut weight) = (0.0, 0.0_f64, 0.0, 0.0);
-    let (mut rate, mut recovering) = (0.0, Some(u64::MAX));
+    let (mut rate, mut measured, mut recovering) = (0.0, 0.0, Some(u64::MAX));
     let mut best: &[Cause] = &[];
     for at in members {
         let noticed = edges[*at];
@@ -372,6 +379,7 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
             since = since.min(trouble.since);
             recovering = recovering.min(trouble.recovering);
             usual += calls * trouble.usual;
+            measured += calls * trouble.measured.unwrap_or(trouble.usual);
             share += calls * trouble.share;
             weight += calls;
         }
@@ -402,7 +410,8 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
         callers: callers.into_iter().take(CALLERS).cloned().collect(),
         calls_per_second: if quiet_since.is_some() { 0.0 } else { rate },
         share: now,
-        usual_share: usual / weight,
+        usual_share: measured / weight,
+        expected_share: usual / weight,
         p95: p95.map(f64::trunc).filter(|_| is_slow),
         usual_p95: Some(usual_p95.trunc()).filter(|_| is_slow),
         cause: best.first().cloned(),

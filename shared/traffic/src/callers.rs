@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::coverage::Coverage;
 use crate::edge::{Callee, Edge};
+use crate::findings::CallerRecord;
 use crate::history::{SHARDS, shard};
-use crate::ledger::{Flow, Ledger, MAX_IDENTITIES};
+use crate::ledger::{Flow, Ledger, MAX_IDENTITIES, Recent};
 use crate::picture::Query;
 
 #[cfg(test)]
@@ -41,6 +42,18 @@ const INTERVAL_DIVISOR: u64 = 5;
 const WRITE_RATE: usize = 4096;
 /// A longer time between two calls of [`Callers::observe`] is not covered: the process was frozen, or the clock has jumped. In seconds.
 const MAX_GAP: u64 = 60;
+/// A refused TCP connection is reported as failed at most this many seconds after it was reported as opened.
+const OUTCOME_WITHIN: u64 = 15;
+
+/// Whether the service has accepted a call of an edge.
+fn has_worked(Recent { steps, total }: Recent<'_>, now: u64) -> bool {
+    if total.requests > 0 {
+        return total.requests > total.failed().saturating_add(total.denials());
+    }
+    let undecided = steps.iter().filter(|step| step.begin + OUTCOME_WITHIN > now);
+    let decided = undecided.fold(total.calls(), |calls, step| calls.saturating_sub(step.counts.calls()));
+    decided > total.failed() || (decided > 0 && total.received_bytes > 0)
+}
 
 /// The stored form of a part of [`Callers`]. Later releases must read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +62,9 @@ pub struct Record {
     at: u64,
     /// For each edge and identity: [`Edge::names`], the caller's SPIFFE ID or an empty text, and the time of the last call.
     edges: Vec<([String; 9], String, u64)>,
+    /// The indexes of the `edges` on which no call has worked. Releases before 0.7 drop them, so that every edge counts as working.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    never_worked: BTreeSet<usize>,
     /// The periods in which the zone has counted calls. Set only in record 0.
     #[serde(default, skip_serializing_if = "Coverage::is_empty")]
     coverage: Coverage,
@@ -63,6 +79,16 @@ struct LastCall {
     known: u64,
     /// The time in the stored record, if that record has the edge.
     stored: Option<u64>,
+    has_worked: bool,
+}
+
+impl LastCall {
+    /// Notes that a call has worked. The record is then due, if it says otherwise.
+    fn note_success(&mut self) {
+        if !std::mem::replace(&mut self.has_worked, true) {
+            self.stored = None;
+        }
+    }
 }
 
 /// The edges of one record.
@@ -72,6 +98,14 @@ struct Part {
     bytes: usize,
     /// The `at` of the stored record, if there is one.
     written: Option<u64>,
+}
+
+fn record_number(edge: &Edge) -> u8 {
+    if edge.from.is_outside() {
+        0
+    } else {
+        1 + shard(&edge.from.workload)
+    }
 }
 
 fn size(edge: &Edge, identity: &str) -> usize {
@@ -111,6 +145,8 @@ impl Part {
     }
 
     fn record(&self, at: u64) -> Record {
+        let calls = self.edges.values().flat_map(BTreeMap::values).enumerate();
+        let never_worked = calls.filter(|(_, call)| !call.has_worked).map(|(index, _)| index).collect();
         let mut edges = Vec::new();
         for (edge, identities) in &self.edges {
             let names = edge.names().map(str::to_owned);
@@ -119,6 +155,7 @@ impl Part {
         Record {
             at,
             edges,
+            never_worked,
             ..Record::default()
         }
     }
@@ -165,9 +202,10 @@ impl Callers {
             call.stored = None;
         }
         let Some(record) = record else { return };
-        for (names, identity, time) in record.edges {
-            let call = part.entry(Edge::from_names(names), identity);
-            (call.known, call.stored) = (call.known.max(time), Some(time));
+        for (index, (names, identity, time)) in record.edges.into_iter().enumerate() {
+            let (call, had_worked) = (part.entry(Edge::from_names(names), identity), !record.never_worked.contains(&index));
+            call.has_worked |= had_worked;
+            (call.known, call.stored) = (call.known.max(time), (call.has_worked == had_worked).then_some(time));
         }
         // An outdated record proves only the time until it was written, and a lost one proves nothing.
         let written = |number: &u8| self.parts.get(number).and_then(|part| part.written).unwrap_or(0);
@@ -180,30 +218,44 @@ impl Callers {
     pub fn observe(&mut self, now: u64, ledger: &Ledger) {
         let since = std::mem::replace(&mut self.observed, now);
         // No permission applies to an address outside of the mesh.
-        for (edge, identities, time) in ledger.last_calls(since.min(now)).filter(|(edge, ..)| !edge.to.is_passthrough()) {
+        let called = ledger.last_calls(since.min(now).saturating_sub(OUTCOME_WITHIN));
+        for (edge, identities, time) in called.filter(|(edge, ..)| !edge.to.is_passthrough()) {
             let none = identities.is_empty().then_some("");
+            let has_worked = ledger.recent(edge).is_none_or(|recent| has_worked(recent, now));
             for identity in identities.iter().map(String::as_str).chain(none) {
-                self.add(edge, identity, time);
+                self.add(edge, identity, time, has_worked);
             }
         }
         let period = Vec::from_iter((now.saturating_sub(since) <= MAX_GAP).then_some((since, now)));
         self.coverage = self.coverage.union(&period.into()).between(now.saturating_sub(RETENTION), now);
     }
 
-    fn add(&mut self, edge: &Edge, identity: &str, time: u64) {
-        let number = if edge.from.is_outside() {
-            0
-        } else {
-            1 + shard(&edge.from.workload)
-        };
-        let part = self.parts.entry(number).or_default();
+    fn add(&mut self, edge: &Edge, identity: &str, time: u64, has_worked: bool) {
+        let part = self.parts.entry(record_number(edge)).or_default();
         if let Some(call) = part.get_mut(edge, identity) {
             call.known = call.known.max(time);
+            if has_worked {
+                call.note_success();
+            }
         } else if part.bytes + size(edge, identity) <= MAX_BYTES || edge.to == Callee::others() {
-            part.entry(edge.clone(), identity.to_owned()).known = time;
+            let call = part.entry(edge.clone(), identity.to_owned());
+            (call.known, call.has_worked) = (time, has_worked);
             self.changed = time;
         } else {
-            self.add(&edge.clone().into_others(), "", time);
+            self.add(&edge.clone().into_others(), "", time, true);
+        }
+    }
+
+    /// Returns the record of an edge's caller. It is empty for an edge that is not remembered.
+    pub fn record_of(&self, edge: &Edge) -> CallerRecord {
+        let Some(calls) = self.parts.get(&record_number(edge)).and_then(|part| part.edges.get(edge)) else {
+            return CallerRecord::default();
+        };
+        let last = calls.values().map(|call| call.known).max();
+        let newest = calls.iter().filter(|(id, call)| Some(call.known) == last && !id.is_empty());
+        CallerRecord {
+            identities: newest.map(|(id, _)| id.clone()).take(MAX_IDENTITIES).collect(),
+            never_worked: calls.values().all(|call| !call.has_worked),
         }
     }
 

@@ -15,7 +15,10 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::counts::Counts;
-use crate::latency::Latency;
+
+mod latency_baseline;
+
+use latency_baseline::LatencyBaseline;
 
 /// The evidence score at which the detector raises a notice. A notice is a weaker form of alarm that only the GUI shows.
 const NOTICE: f64 = 25.0;
@@ -128,8 +131,11 @@ pub struct Trouble {
     pub level: Level,
     /// The start of the step with the first bad calls, in seconds since 1970.
     pub since: u64,
-    /// The edge's usual share of bad calls, from 0 to 1. It is taken from the second-worst five-minute period of the past hour.
+    /// The share of bad calls that the tests expect, from 0 to 1. It is an estimate, which also depends on the rest of the mesh.
     pub usual: f64,
+    /// The share of bad calls that was counted before the trouble. `None` if no call was counted, or in a zone before 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured: Option<f64>,
     /// Share of bad calls since the trouble began.
     pub share: f64,
     /// Number of bad calls since the trouble began.
@@ -196,6 +202,9 @@ struct Test {
     usual: Option<f64>,
     /// The value of `usual` when the bad calls began. It is saved because `usual` keeps changing during trouble if the history is short.
     usual_before: f64,
+    /// The counted share of bad calls when the bad calls began.
+    #[serde(default)]
+    measured_before: Option<f64>,
     evidence: f64,
     /// Start time of the last step that had calls, and no evidence of trouble.
     last_good: Option<u64>,
@@ -209,14 +218,6 @@ struct Test {
     /// The share of bad calls before the recovery.
     worse: f64,
     last_call: u64,
-}
-
-/// Learns the 95th percentile of an edge's latency.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct LatencyBaseline {
-    past: VecDeque<f64>,
-    part: Latency,
-    part_seconds: u64,
 }
 
 impl Default for Watch {
@@ -246,6 +247,11 @@ impl Watch {
         self.tests.iter().find(|test| test.kind == kind)?.usual
     }
 
+    /// The counted share of bad calls of one kind, if the edge has a history.
+    pub(crate) fn measured(&self, kind: Kind) -> Option<f64> {
+        self.tests.iter().find(|test| test.kind == kind)?.measured()
+    }
+
     /// Adds the counts of the `seconds` before `now`. Call it even without calls: a notice ends after five idle minutes.
     pub fn count(&mut self, now: u64, seconds: u64, counts: &Counts, usual: &MeanShares) {
         if self.tests.iter().all(|test| test.kind != Kind::Slow || test.evidence <= 0.0) {
@@ -264,7 +270,7 @@ impl Watch {
             test.end();
             (test.part, test.part_seconds) = (Tally::default(), 0);
         }
-        (self.latency.part, self.latency.part_seconds) = (Latency::default(), 0);
+        self.latency.forget_newest();
     }
 
     /// Learns the baseline from counts recorded before this process started. They raise no alarm. Pass the oldest first.
@@ -437,6 +443,7 @@ impl Test {
             part_seconds: 0,
             usual: None,
             usual_before: 0.0,
+            measured_before: None,
             evidence: 0.0,
             last_good: None,
             since: 0,
@@ -472,7 +479,7 @@ impl Test {
         }
         if self.evidence <= 0.0 {
             self.since = begin;
-            self.usual_before = usual;
+            (self.usual_before, self.measured_before) = (usual, self.measured());
             self.counted = Tally::default();
         }
         let bad = self.kind.bad(usual);
@@ -529,16 +536,26 @@ impl Test {
         if self.past.len() > PARTS + TOO_NEW {
             self.past.pop_front();
         }
-        // With less than an hour of history, use the oldest parts available.
-        let old = self.past.len().saturating_sub(TOO_NEW).max(TOO_NEW);
-        let old = || self.past.iter().take(old);
-        let mut sum = Tally::default();
-        old().for_each(|part| sum.add(*part));
-        let own = sum.share(mean, PRIOR);
-        let mut shares: Vec<f64> = old().map(|part| part.share(own, PRIOR)).collect();
+        let own = self.baseline_sum().share(mean, PRIOR);
+        let mut shares: Vec<f64> = self.baseline().map(|part| part.share(own, PRIOR)).collect();
         shares.sort_by(f64::total_cmp);
         let second_worst = shares.iter().rev().nth(1).or(shares.last());
         self.usual = second_worst.map(|share| share.clamp(USUAL.0, USUAL.1));
+    }
+
+    /// The parts of the history that make the baseline. With less than an hour of history, these are the oldest parts.
+    fn baseline(&self) -> impl Iterator<Item = &Tally> {
+        self.past.iter().take(self.past.len().saturating_sub(TOO_NEW).max(TOO_NEW))
+    }
+
+    fn baseline_sum(&self) -> Tally {
+        let mut sum = Tally::default();
+        self.baseline().for_each(|part| sum.add(*part));
+        sum
+    }
+
+    fn measured(&self) -> Option<f64> {
+        Some(self.baseline_sum()).filter(|sum| sum.calls > 0).map(|sum| sum.share(0.0, 0.0))
     }
 
     fn trouble(&self) -> Option<Trouble> {
@@ -547,38 +564,10 @@ impl Test {
             level: self.level?,
             since: self.since,
             usual: self.usual_before,
+            measured: self.measured_before,
             share: self.counted.share(0.0, 0.0),
             bad: self.counted.bad.into(),
             recovering: None,
         })
-    }
-}
-
-impl LatencyBaseline {
-    /// Returns the usual 95th percentile of the edge's latency, in milliseconds. It is the median of the values of past periods.
-    fn usual(&self) -> Option<f64> {
-        let old = self.past.len().saturating_sub(TOO_NEW).max(TOO_NEW);
-        let mut old: Vec<f64> = self.past.iter().take(old).copied().collect();
-        old.sort_by(f64::total_cmp);
-        old.get(old.len() / 2).copied()
-    }
-
-    /// Returns the latency above which a response counts as slow, in milliseconds. It lies above the histogram bucket of the 95th
-    /// percentile, because that bucket may hold most of the calls.
-    fn limit(&self) -> Option<f64> {
-        self.usual().map(|usual| (usual * 1.1).max(usual + 1.0))
-    }
-
-    fn take(&mut self, seconds: u64, latency: &Latency) {
-        self.part.add(latency);
-        self.part_seconds += seconds;
-        if self.part_seconds < if self.past.is_empty() { FIRST_PART } else { PART } || self.part.calls() < MIN_RESPONSES {
-            return;
-        }
-        self.part_seconds = 0;
-        self.past.extend(std::mem::take(&mut self.part).quantile(1.0 - SLOW));
-        if self.past.len() > PARTS + TOO_NEW {
-            self.past.pop_front();
-        }
     }
 }

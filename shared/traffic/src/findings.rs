@@ -1,4 +1,6 @@
 //! A zone's report of its degraded edges. [`crate::monitor`] writes it, and [`crate::alarms`] reads the findings of all zones.
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::cause::{Others, Revision};
@@ -103,6 +105,21 @@ pub struct DegradedEdge {
     /// The period that `counts` covers, in seconds. `None` means one minute.
     #[serde(default)]
     pub seconds: Option<u64>,
+    /// The zone's record of the caller. It is empty in a zone before 0.7.
+    #[serde(default)]
+    pub caller: CallerRecord,
+}
+
+/// A zone's record of the caller of one edge.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct CallerRecord {
+    /// The SPIFFE IDs of the caller's last calls.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub identities: BTreeSet<String>,
+    /// Whether the service is known to have accepted none of the caller's calls, as far back as the zone remembers callers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub never_worked: bool,
 }
 
 /// A configuration change, and the edges and services of one zone whose configuration it altered.

@@ -11,7 +11,7 @@ use crate::counts::Counts;
 use crate::deploys::Deploys;
 use crate::detector::{Health, Kind, Level, MeanShares, Trouble, Watch};
 use crate::edge::{Callee, Caller, Edge};
-use crate::findings::{Acceptance, ChangeImpact, DegradedEdge, FailingEdge, Findings};
+use crate::findings::{Acceptance, CallerRecord, ChangeImpact, DegradedEdge, FailingEdge, Findings};
 use crate::ledger::Ledger;
 use crate::outage::{self, Baseline, Outage};
 use crate::reason::Reason;
@@ -22,7 +22,7 @@ mod endings;
 mod tests;
 
 pub use endings::Memory;
-use endings::{End, LastCalls};
+use endings::{AcceptedRefusals, End, LastCalls};
 
 /// Seconds between two calls of `Monitor::observe`.
 pub const STEP: u64 = 10;
@@ -54,6 +54,8 @@ pub struct Monitor {
     /// The newest calls of each degraded edge.
     last_calls: HashMap<Arc<Edge>, LastCalls>,
     accepted: Vec<Acceptance>,
+    /// The edges that are not watched, because a user has accepted that their calls are refused.
+    accepted_refusals: HashMap<Arc<Edge>, AcceptedRefusals>,
     pub deploys: Deploys,
     means: HashMap<String, MeanShares>,
     means_at: u64,
@@ -150,6 +152,9 @@ impl Monitor {
         }
         let mut before = std::mem::take(&mut self.watches);
         for (edge, counts) in counted {
+            if self.follow_accepted_refusals(now, &edge, &counts) {
+                continue;
+            }
             let mut watch = before.remove(&edge).unwrap_or_default();
             let mean = self.means.get(&edge.mesh).copied().unwrap_or_default();
             match self.outages.get_mut(&edge) {
@@ -185,6 +190,7 @@ impl Monitor {
         }
         self.ends.retain(|_, end| end.at + KEPT > now);
         self.accepted.retain(|accepted| accepted.at + KEPT > now);
+        self.accepted_refusals.retain(|_, accepted| !accepted.has_expired(now));
         let ends = &mut self.ends;
         let baseline = |watch: Option<&Watch>, edge: &Edge, kind, last: Option<End>| Baseline {
             // An edge without a history keeps the share from before its last outage, because the totals include that outage.
@@ -208,6 +214,9 @@ impl Monitor {
         let bad = ledger.with_bad_calls(now).map(|edge| (edge, &[Kind::Failed, Kind::Refused][..]));
         let slow = ledger.with_slow_calls(outage::SLOW_RISE).map(|edge| (edge, &[Kind::Slow][..]));
         for ((edge, recent), kinds) in bad.chain(slow) {
+            if self.accepted_refusals.contains_key(edge) {
+                continue;
+            }
             for &kind in kinds {
                 let known = self
                     .outages
@@ -228,8 +237,11 @@ impl Monitor {
                             .troubles()
                             .find(|one| (one.kind, one.level) == (kind, Level::Alarm))
                     };
+                    // The totals can include an earlier outage, and the history can include the first seconds of this one.
+                    let measured = [new.trouble.measured, watches.get(edge).and_then(|watch| watch.measured(kind))];
+                    new.trouble.measured = measured.into_iter().flatten().reduce(f64::min);
                     if let Some(first) = known.map(|known| known.trouble).or_else(noticed) {
-                        (new.trouble.since, new.trouble.usual) = (first.since, first.usual);
+                        (new.trouble.since, new.trouble.usual, new.trouble.measured) = (first.since, first.usual, first.measured);
                     }
                     let outages = self.outages.entry(edge.clone()).or_default();
                     outages.retain(|outage| outage.trouble.kind != kind);
@@ -281,6 +293,7 @@ impl Monitor {
                 .filter(|_| !counts.has_news(is_http))
                 .map_or(counts, |last| last.counts.clone()),
             seconds: Some(seconds),
+            caller: CallerRecord::default(),
         }
     }
 
@@ -350,7 +363,8 @@ impl Monitor {
         let changes = changes
             .filter(|change| !change.edges.is_empty() || !change.services.is_empty())
             .collect();
-        let failing = Self::failing(now, ledger, |edge| places.contains_key(edge) || !wanted(edge));
+        let is_left_out = |edge: &Edge| places.contains_key(edge) || self.accepted_refusals.contains_key(edge) || !wanted(edge);
+        let failing = Self::failing(now, ledger, is_left_out);
         let edges = troubled.into_iter().map(|(edge, watch)| self.describe(now, ledger, edge, watch));
         Findings {
             edges: edges.collect(),

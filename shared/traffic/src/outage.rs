@@ -210,8 +210,8 @@ impl Outage {
         let (since, run) = total.or_else(|| find_run(&steps, least(baseline.usual.unwrap_or(0.0)), &PARTIAL))?;
         let all = Tally::of((kind, usual_p95), recent.total);
         let own = Tally::sum(steps.iter().filter(|(at, _)| *at >= since));
-        let before = (all.calls - own.calls >= LEAST_BEFORE).then(|| ((all.bad - own.bad) / (all.calls - own.calls)).clamp(0.0, 1.0));
-        let usual = baseline.usual.or(before);
+        let measured = (all.calls > own.calls).then(|| ((all.bad - own.bad) / (all.calls - own.calls)).clamp(0.0, 1.0));
+        let usual = baseline.usual.or(measured.filter(|_| all.calls - own.calls >= LEAST_BEFORE));
         let is_never_normal = !baseline.needs_good_past && (kind == Kind::Failed || run.denied * 2.0 > run.bad);
         let is_outage = match usual {
             _ if kind == Kind::Slow => total.is_some() && run.bad >= LEAST_BEFORE,
@@ -229,6 +229,7 @@ impl Outage {
             since: since.saturating_sub(STEP).max(baseline.last_end),
             // Calls that never worked have no usual share to which they could return.
             usual: usual.filter(|usual| *usual < 0.5).unwrap_or(0.0),
+            measured,
             share: run.share(),
             bad: run.bad as u64,
             recovering: None,

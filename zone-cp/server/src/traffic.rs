@@ -14,7 +14,7 @@ use std::{
 };
 
 use archive::Archive;
-use metrics::Calls;
+use metrics::{Calls, IntendedRefusals};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
@@ -81,6 +81,8 @@ pub struct Traffic {
     archive: Arc<Archive>,
     /// The edges that the zone keeps in its store. `None` until [`Traffic::remember_callers`] is called.
     callers: Option<StoredCallers>,
+    /// The edges whose calls are refused on purpose, for the metrics.
+    intended: Arc<Mutex<BTreeSet<Edge>>>,
     is_enabled: bool,
     /// Set at shutdown, before the remaining call counts are saved. Traffic reports are then rejected, because their counts would be lost.
     is_closed: Arc<AtomicBool>,
@@ -179,6 +181,7 @@ impl Traffic {
             ledger,
             callers: None,
             lookout: Arc::default(),
+            intended: Arc::default(),
             is_enabled: settings.enabled,
             is_closed: Arc::default(),
         }
@@ -383,6 +386,7 @@ impl Traffic {
     /// Registers the call counts as Prometheus metrics of this control plane.
     pub fn register(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(Calls(self.ledger.clone())));
+        registry.register_collector(Box::new(IntendedRefusals(self.intended.clone())));
     }
 
     /// Returns this zone's alarms, and the changes that may have caused them.
@@ -398,6 +402,8 @@ impl Traffic {
                 .map_or_else(Vec::new, |proxy| services_of(world, proxy))
         };
         let mut findings = self.lookout.lock().findings(now, &ledger, |edge| query.wants(edge), services);
+        drop(ledger);
+        self.callers.iter().for_each(|callers| callers.describe(&mut findings.edges, now));
         findings.unreachable_zones = unreachable_zones(world);
         Window {
             until: now,
@@ -482,8 +488,16 @@ impl Traffic {
             let view = views.borrow().clone();
             alarm_events::examined(alarms::of(std::slice::from_ref(window)), told, &view, self.zone.as_str())
         };
+        let outages = |world: &World| {
+            let view = views.borrow().clone();
+            let mut window = self.findings(world, &Query::default());
+            let mut intended = alarm_events::take_intended(&mut window, view, proxies(world).cloned().collect());
+            intended.extend(self.lookout.lock().accepted_refusals().cloned());
+            *self.intended.lock() = intended;
+            window
+        };
         // The previous process has recorded the start of the stored alarms.
-        let stored = examined(&self.findings(&world, &Query::default()), &BTreeMap::new());
+        let stored = examined(&outages(&world), &BTreeMap::new());
         let mut told = BTreeMap::from_iter(stored.into_iter().filter(|alarm| alarm.certain).map(|alarm| (alarm.key(), alarm)));
         let mut ticks = (0..monitor::STEP / outage::STEP).cycle();
         while ticker.tick().await {
@@ -503,15 +517,17 @@ impl Traffic {
             if let Some(counted) = counted {
                 self.lookout.lock().observe(now, counted);
             }
+            let has_news = !told.is_empty() || !self.intended.lock().is_empty();
             let is_due = {
                 let ledger = self.ledger.lock();
                 let mut lookout = self.lookout.lock();
-                lookout.check_outages(now, &ledger) || (is_step && (lookout.is_troubled() || !told.is_empty()))
+                lookout.check_outages(now, &ledger) || (is_step && (lookout.is_troubled() || has_news))
             };
             if !is_due {
                 continue;
             }
-            let window = self.findings(&world, &Query::default());
+            let window = outages(&world);
+            alarm_events::forget_intended(&mut told, &self.intended.lock());
             let alarms = examined(&window, &told);
             alarm_events::forget_unproven(&mut told, &alarms, &window);
             let news = alarm_events::news(&mut told, alarms, self.zone.as_str(), |alarm| subject(&world, alarm));

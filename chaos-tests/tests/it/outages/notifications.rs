@@ -1,4 +1,6 @@
 //! The messages that a chat gets during outages of real calls.
+use std::time::Duration;
+
 use http::Method;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -7,7 +9,8 @@ use ursa_harness::clouds::{node_name, proxies::resource};
 use ursa_test_kit::{wait, webhook::Webhook, workloads::Server};
 
 use super::applications::error;
-use super::mesh::Mesh;
+use super::mesh::{COLUMNS, Cell, Mesh};
+use super::verdicts::items;
 
 /// Restarts the global control plane with a webhook as its receiver.
 pub async fn add_chat(mesh: &mut Mesh, settle: &str) -> Webhook {
@@ -93,6 +96,80 @@ async fn a_firewall_before_a_zones_control_plane_is_one_warning_and_fails_a_wait
     nft("delete table ip cut").await;
     chat.wait_for(&format!("Resolved: {warning}")).await;
     assert_eq!(chat.texts_with("cannot call"), [""; 0]);
+}
+
+#[tokio::test]
+async fn denial_and_stranger_page_nobody_but_a_removed_permission_pages_until_it_is_accepted() {
+    let Some(mut mesh) = Mesh::start().await else { return };
+    let chat = add_chat(&mut mesh, "4s").await;
+    let permission = |name: &str, service: &str, list: &str, callers: &[&str]| {
+        let id = |caller| json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://default.east.mesh.local/workload/{caller}")}});
+        let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": service}});
+        let rule = json!({"default": {list: Vec::from_iter(callers.iter().map(id))}});
+        resource("MeshTrafficPermission", name, json!({"targetRef": target, "rules": [rule]}))
+    };
+    let (global, callers) = (mesh.global(), COLUMNS.map(|column| column.name));
+    global.put(permission("all", "cart", "allow", &callers)).await.unwrap();
+    mesh.add_service("cart", 1).await;
+    mesh.add_instance_in("east", "vault", None).await;
+    let cells = mesh.add_callers("", &["cart", "vault"], 1).await;
+    mesh.cells[cells].iter_mut().for_each(Cell::start);
+    for cell in mesh.cells_of("cart") {
+        let works = async || cell.outcomes().iter().filter(|outcome| outcome.is_ok()).count() >= 5;
+        wait::until(&format!("{cell} works"), works).await;
+    }
+    let ursactl = async |words: &str| {
+        let (succeeded, output, notes) = mesh.clouds.ursactl_with_notes(&Vec::from_iter(words.split(' '))).await.unwrap();
+        (succeeded, output + &notes)
+    };
+    let wait = |what| wait::Wait::new(what).deadline(Duration::from_secs(90));
+
+    global
+        .put(permission("shut", "cart", "deny", &["grpc", "tcp", "greeting"]))
+        .await
+        .unwrap();
+    let notices = [
+        "Calls from greeting, grpc, tcp to cart in west are denied",
+        "Calls from greeting, grpc, http, tcp to vault in east are not allowed",
+    ];
+    let has_notices = |alarms: &Value| notices.iter().all(|notice| alarms.to_string().contains(notice));
+    for plane in [mesh.global(), mesh.clouds.zone("east").unwrap()] {
+        let alarms = async || plane.get("/traffic/alarms").await.unwrap();
+        let alarms = wait("the refusals are notices").for_state(alarms, has_notices).await;
+        assert!(items(&alarms, "alarms").iter().all(|one| one["blame"] == "denial"), "{alarms}");
+    }
+    let (is_well, text) = ursactl("check").await;
+    assert!(is_well && text.contains("shut, written by mesh-system:admin"), "{text}");
+    assert!(!text.contains("rollback"), "{text}");
+    assert_eq!(chat.texts_with("Critical"), [""; 0]);
+    for reason in ["CallsFail", "CallsRefused"] {
+        let (succeeded, events) = ursactl(&format!("events --reason {reason}")).await;
+        assert!(succeeded && !events.contains("calls from"), "{events}");
+    }
+
+    global.put(permission("all", "cart", "allow", &["tcp"])).await.unwrap();
+    let page = "Critical: Calls to cart in west are refused";
+    wait("the removed permission pages")
+        .until(async || !chat.texts_with(page).is_empty())
+        .await;
+    let message = chat.wait_for(page).await;
+    assert!(
+        message.contains("MeshTrafficPermission all") && !message.contains("shut"),
+        "{message}"
+    );
+    assert!(!ursactl("check").await.0);
+    assert!(ursactl("alarms accept cart").await.0);
+    chat.wait_for("Accepted: Calls to cart in west are refused").await;
+    // An outage would return within 30 calls.
+    let http = mesh.cells_of("cart").next().unwrap();
+    let calls = http.outcomes().len() + 40;
+    wait("more calls are refused").until(async || http.outcomes().len() >= calls).await;
+    let (is_well, text) = ursactl("check").await;
+    assert!(
+        is_well && chat.texts_with("Critical").len() == 1,
+        "{text} {:#?}",
+        chat.texts_with("")
+    );
 }
 
 #[tokio::test]

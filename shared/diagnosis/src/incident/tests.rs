@@ -16,6 +16,8 @@ use ursa_traffic::{
 use super::*;
 use crate::why::tests::{FRONTEND, Mesh, NOW, labels, permission};
 
+mod intended;
+
 const SECONDS: u64 = NOW.0 / 1000;
 const ERROR: Reason = Reason::Status(500);
 const DENIED: Reason = Reason::Status(403);
@@ -44,6 +46,7 @@ fn outage(mesh: &Mesh, unchanged: u64, kind: Kind, reason: Reason) -> Evidence {
         level: Level::Alarm,
         since,
         usual: 0.0,
+        measured: None,
         share: 1.0,
         bad: 600,
         recovering: None,
@@ -68,6 +71,7 @@ fn outage(mesh: &Mesh, unchanged: u64, kind: Kind, reason: Reason) -> Evidence {
             usual_p95: None,
             counts,
             seconds: None,
+            caller: Default::default(),
         }],
         changes: (unchanged + 1..=revision(mesh)).map(change).collect(),
         ..Findings::default()
@@ -91,6 +95,11 @@ fn incident(mesh: &Mesh, unchanged: u64, reason: Reason) -> Incident {
 
 fn outbound(conf: Value) -> Option<Value> {
     Some(json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}))
+}
+
+/// A permission that shuts out everybody. A denial of one caller would be no alarm.
+fn deny_all() -> Value {
+    json!({"rules": [{"default": {"deny": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]}}]})
 }
 
 fn inbound(conf: Value) -> Option<Value> {
@@ -127,7 +136,7 @@ fn the_deletion_of_a_route_is_blamed_only_if_the_route_is_older_than_the_failure
 #[test]
 fn a_change_is_blamed_only_if_it_can_cause_such_calls() {
     let (request, idle) = (|time| timeout("requestTimeout", time), |time| timeout("streamIdleTimeout", time));
-    let (allow, deny) = (Some(permission("allow", FRONTEND)), Some(permission("deny", FRONTEND)));
+    let (allow, deny) = (Some(permission("allow", FRONTEND)), Some(deny_all()));
     let abort = inbound(json!({"http": [{"abort": {"httpStatus": 500, "percentage": 100}}]}));
     let limit = inbound(json!({"local": {"http": {"requestRate": {"num": 1, "interval": "1s"}}}}));
     let mut of_others = deny.clone().unwrap();
@@ -287,12 +296,7 @@ fn refusals_after_a_lock_get_the_advice_to_allow_the_caller() {
 #[test]
 fn the_change_of_a_zone_is_examined_by_its_copy() {
     let mut mesh = Mesh::new();
-    mesh.store(
-        Type::MeshTrafficPermission,
-        "shut",
-        labels("east", &[]),
-        permission("deny", FRONTEND),
-    );
+    mesh.store(Type::MeshTrafficPermission, "shut", labels("east", &[]), deny_all());
     let reason = |zone: &str, after: u64| {
         let mut evidence = outage(&mesh, revision(&mesh) - 1, Kind::Refused, DENIED);
         let (revision, zone) = (32, zone.to_owned());
@@ -415,7 +419,7 @@ fn refusals_are_an_alarm_only_if_the_mesh_may_have_made_them() {
         (None, 404, false),
         (None, 403, false),
         (None, 429, false),
-        (Some((Type::MeshTrafficPermission, permission("deny", FRONTEND))), 403, true),
+        (Some((Type::MeshTrafficPermission, deny_all())), 403, true),
         (Some((Type::MeshRateLimit, limit.clone().unwrap())), 429, true),
         (Some((Type::MeshRateLimit, limit.unwrap())), 404, false),
     ] {

@@ -119,7 +119,8 @@ impl Mesh {
 
     pub(crate) fn apply(&mut self, op: Op) {
         self.requests += 1;
-        let set = Changeset::atomic(RequestId(self.requests), NOW, vec![op]);
+        let mut set = Changeset::atomic(RequestId(self.requests), NOW, vec![op]);
+        set.actor = "ada".to_owned();
         assert!(
             self.state
                 .apply(self.state.applied_index() + 1, &Command::Change(set))

@@ -237,7 +237,7 @@ fn lag(drain: &Drain, catalog: &Catalog) -> Option<String> {
 
 impl Check<'_> {
     /// Runs the health checks (gates) on the calls in `sample`, and returns the problems found. Failures inside the draining zone are
-    /// ignored, because such failures are often the reason for the drain.
+    /// ignored, because such failures are often the reason for the drain. So are the calls that a denial refuses.
     fn findings(&self, before: &Baseline, mut sample: Sample) -> Vec<Finding> {
         let Drain { zone, record, .. } = self.drain;
         let is_fault_of_zone = |edge: &Edge, counts: &Counts| {
@@ -248,6 +248,8 @@ impl Check<'_> {
         if record.goal == Goal::Drain {
             sample.edges.retain(|edge, counts| !is_fault_of_zone(edge, counts));
         }
+        let refusals = crate::refusals::RefusalJudge::new(self.catalog);
+        sample.edges.retain(|edge, counts| !refusals.is_denied(edge, counts));
         let gates = [Gate::Failed, Gate::Refused, Gate::Slow].into_iter();
         let gates: BTreeSet<Gate> = gates.filter(|gate| !record.ignore.contains(gate)).collect();
         let comparison = Comparison {

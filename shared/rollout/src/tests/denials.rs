@@ -9,7 +9,7 @@ use ursa_model::{
 };
 use ursa_state::Op;
 
-use super::mesh::{Calls, Mesh, USUAL, put, request};
+use super::mesh::{Calls, Mesh, USUAL, ZONES, put, request};
 use crate::start;
 
 const GOOD: Calls = Calls {
@@ -156,4 +156,29 @@ fn wave_pauses_if_its_zone_stays_away() {
         status.phase == Phase::Paused && status.message.contains("zone east reported no traffic"),
         "{status:?}"
     );
+}
+
+#[test]
+fn stored_denial_of_one_caller_stops_no_rollout_but_a_denial_of_everybody_does() {
+    let web = ZONES.map(|zone| json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://default.{zone}.mesh.local/workload/web")}}));
+    let everybody = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]);
+    for (deny, phase) in [(json!(web), Phase::Succeeded), (everybody, Phase::TakenBack)] {
+        for changed in [DENIED, CLOSED] {
+            let mut mesh = Mesh::new(1, GOOD);
+            let identity = json!({"selector": {"dataplane": {"matchLabels": {}}},
+                "provider": {"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}}});
+            assert!(mesh.apply(vec![put(Kind::MeshIdentity, "identity", identity)]));
+            let request = start::Request {
+                min_calls: 0,
+                ..request("east")
+            };
+            mesh.start(&request, &[policy(Kind::MeshTimeout, "payments")]).unwrap();
+            let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "payments"}});
+            let denial = json!({"targetRef": target, "rules": [{"default": {"deny": deny}}]});
+            assert!(mesh.apply(vec![put(Kind::MeshTrafficPermission, "shut", denial)]));
+            (mesh.changed, mesh.refusal) = (changed, 403);
+            let status = mesh.finish();
+            assert_eq!(status.phase, phase, "{changed:?}: {status:?}");
+        }
+    }
 }

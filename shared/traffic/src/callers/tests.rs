@@ -35,6 +35,14 @@ impl Zone {
 
     /// Reports one call. The caller `outside` has no sidecar.
     fn call(&mut self, from: &str, to: &str) {
+        let counts = Counts {
+            requests: 1,
+            ..Counts::default()
+        };
+        self.report(from, to, counts);
+    }
+
+    fn report(&mut self, from: &str, to: &str, counts: Counts) {
         let source = Source {
             caller: Caller {
                 zone: "east".into(),
@@ -52,10 +60,7 @@ impl Zone {
             clusters: vec![Cluster {
                 name: if from == "outside" { INBOUND } else { to }.into(),
                 open: 0,
-                counts: Counts {
-                    requests: 1,
-                    ..Counts::default()
-                },
+                counts,
             }],
             ..Report::default()
         };
@@ -272,4 +277,38 @@ fn record_keeps_its_stored_form() {
     let number = 1 + shard("web");
     let expected = [(0, first.replace('N', &number.to_string())), (number, other.to_owned())];
     assert_eq!(zone.stored, expected.into());
+}
+
+#[test]
+fn caller_that_has_worked_once_is_remembered_as_working_over_restarts() {
+    let http = |status_4xx| Counts {
+        requests: 1,
+        status_4xx,
+        ..Counts::default()
+    };
+    let tcp = |connections, connect_failures| Counts {
+        connections,
+        connect_failures,
+        ..Counts::default()
+    };
+    // A refused connection can be reported as opened before it is reported as failed.
+    for (refused, good) in [([http(1), http(1)], http(0)), ([tcp(1, 0), tcp(0, 1)], tcp(1, 0))] {
+        let mut zone = Zone::new();
+        let never_worked_after = |zone: &mut Zone, reports: &[Counts]| {
+            for counts in reports {
+                zone.report("job", "db", counts.clone());
+                zone.run(5, &[]);
+            }
+            zone.run(60, &[]);
+            zone.kill(DAY);
+            let record = zone.callers.record_of(&zone.flows(0)[0].edge);
+            assert_eq!(record.identities, ["spiffe://east/job".to_owned()].into());
+            record.never_worked
+        };
+        let steps = [&refused[..], &refused, std::slice::from_ref(&good), &refused];
+        assert_eq!(
+            steps.map(|reports| never_worked_after(&mut zone, reports)),
+            [true, true, false, false]
+        );
+    }
 }

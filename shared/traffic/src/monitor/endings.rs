@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{KEPT, MINUTE, Monitor};
+use crate::callers::RETENTION;
 use crate::counts::Counts;
 use crate::deploys::Deploys;
 use crate::detector::{Kind, Level, Trouble, Watch};
@@ -23,6 +24,31 @@ const MAX_REMEMBERED: usize = 1000;
 const MAX_ACCEPTED: usize = 100;
 /// Seconds for which an outage of all calls to the outside waits for an alarm that names a host.
 const HOST_LATER: u64 = 30;
+/// After this many calls without a refusal, an edge with [`AcceptedRefusals`] is watched again.
+const CALLS_LET_IN: u64 = 5;
+
+/// A user's decision that most calls of an edge may be refused. No baseline can express that, because it holds at most half bad calls.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct AcceptedRefusals {
+    /// The time of the last refusal, in seconds since 1970.
+    last: u64,
+    /// Number of calls that have reached the service since then.
+    let_in: u64,
+}
+
+impl AcceptedRefusals {
+    pub(super) fn has_expired(self, now: u64) -> bool {
+        self.last + RETENTION <= now
+    }
+}
+
+/// Counts the calls that were refused, and the TCP connections that were closed without an answer.
+fn refusals(counts: &Counts) -> u64 {
+    match counts.requests {
+        0 => counts.calls_with(|reason| reason == Reason::Closed),
+        _ => counts.refused(),
+    }
+}
 
 /// The end of an edge's alarm.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -52,6 +78,8 @@ impl LastCalls {
 pub struct Memory {
     edges: Vec<RememberedEdge>,
     accepted: Vec<Acceptance>,
+    #[serde(default)]
+    accepted_refusals: Vec<(Edge, AcceptedRefusals)>,
     deploys: Deploys,
     since: Option<u64>,
 }
@@ -81,8 +109,11 @@ impl Monitor {
             })
         };
         let edges = Vec::from_iter(self.last_calls.keys().chain(ended).filter_map(remember).take(MAX_REMEMBERED));
-        (!edges.is_empty()).then(|| Memory {
+        let refusals = self.accepted_refusals.iter().take(MAX_REMEMBERED);
+        let accepted_refusals = Vec::from_iter(refusals.map(|(edge, accepted)| (Edge::clone(edge), *accepted)));
+        (!edges.is_empty() || !accepted_refusals.is_empty()).then(|| Memory {
             edges,
+            accepted_refusals,
             accepted: self.accepted.clone(),
             deploys: self.deploys.clone(),
             since: self.since,
@@ -92,6 +123,8 @@ impl Monitor {
     /// Takes over the alarms of an earlier process. Their baselines replace those from [`Monitor::recall`].
     pub fn restore(&mut self, now: u64, ledger: &mut Ledger, memory: Memory) {
         (self.accepted, self.deploys, self.since) = (memory.accepted, memory.deploys, memory.since);
+        let refusals = memory.accepted_refusals.into_iter();
+        self.accepted_refusals = refusals.map(|(edge, accepted)| (Arc::new(edge), accepted)).collect();
         for one in memory.edges {
             let edge = Arc::new(one.edge);
             ledger.recall(now, edge.clone());
@@ -107,12 +140,42 @@ impl Monitor {
 
     /// Ends the alarms of a service, and takes its calls of the last minute as usual.
     pub fn accept(&mut self, acceptance: Acceptance) {
-        let own = self.last_calls.keys().filter(|edge| acceptance.covers(&edge.mesh, &edge.to));
-        for edge in Vec::from_iter(own.cloned()) {
+        let own = self.last_calls.iter().filter(|(edge, _)| acceptance.covers(&edge.mesh, &edge.to));
+        let own = own.map(|(edge, last)| (edge.clone(), refusals(&last.counts).saturating_mul(2) > last.counts.calls()));
+        for (edge, is_mostly_refused) in Vec::from_iter(own) {
             self.learn_as_usual(acceptance.at, &edge, Some(Proof::Accepted));
+            if is_mostly_refused {
+                let last = acceptance.at;
+                self.accepted_refusals.insert(edge, AcceptedRefusals { last, let_in: 0 });
+            }
         }
         self.accepted.insert(0, acceptance);
         self.accepted.truncate(MAX_ACCEPTED);
+    }
+
+    /// The edges whose refusals a user has accepted.
+    pub fn accepted_refusals(&self) -> impl Iterator<Item = &Edge> {
+        self.accepted_refusals.keys().map(|edge| &**edge)
+    }
+
+    /// Takes an edge's newest counts. Returns whether the monitor must ignore them, because a user has accepted the edge's refusals.
+    pub(super) fn follow_accepted_refusals(&mut self, now: u64, edge: &Arc<Edge>, counts: &Counts) -> bool {
+        let Some(accepted) = self.accepted_refusals.get_mut(edge) else {
+            return false;
+        };
+        let delivered = counts.calls().saturating_sub(counts.calls_with(Reason::is_undelivered));
+        match refusals(counts) {
+            0 => accepted.let_in = accepted.let_in.saturating_add(delivered),
+            _ => *accepted = AcceptedRefusals { last: now, let_in: 0 },
+        }
+        if accepted.let_in >= CALLS_LET_IN {
+            self.accepted_refusals.remove(edge);
+            // The ledger still has the accepted refusals. They must not start an outage.
+            let (usual, proof) = (0.0, Some(Proof::Accepted));
+            self.ends
+                .extend([Kind::Failed, Kind::Refused].map(|kind| ((edge.clone(), kind), End { at: now, usual, proof })));
+        }
+        true
     }
 
     fn learn_as_usual(&mut self, now: u64, edge: &Arc<Edge>, proof: Option<Proof>) {

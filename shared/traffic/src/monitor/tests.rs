@@ -273,3 +273,68 @@ fn a_stall_begins_and_ends_although_its_sidecar_reports_only_every_thirty_second
     });
     assert!(matches!(troubled[..], [300..450, .., 600..800]), "{troubled:?}");
 }
+
+/// Returns 20 calls that all end as a permission refuses them.
+fn refused(is_http: bool) -> Counts {
+    let mut counts = Counts::default();
+    match is_http {
+        true => (counts.requests, counts.status_4xx) = (20, 20),
+        false => (counts.connections, counts.connect_failures) = (20, 20),
+    }
+    counts.add_reason(if is_http { Reason::Status(403) } else { Reason::Closed }, 20);
+    counts
+}
+
+#[test]
+fn accepted_refusals_raise_no_alarm_until_calls_have_worked_again() {
+    for is_http in [true, false] {
+        let mut zone = Zone::default();
+        let mut good = Counts::default();
+        *if is_http { &mut good.requests } else { &mut good.connections } = 20;
+        zone.play(600, |_| good.clone());
+        assert!(!zone.play(60, |_| refused(is_http)).is_empty());
+        zone.monitor.accept(Acceptance {
+            mesh: String::new(),
+            service: "others".to_owned(),
+            at: START + zone.second,
+        });
+        assert_eq!(zone.play(4000, |_| refused(is_http)), [0; 0]);
+        zone.play(8000, |_| Counts::default());
+        zone.restart();
+        assert_eq!(zone.play(600, |_| refused(is_http)), [0; 0], "after a pause and a restart");
+        assert_eq!(zone.play(60, |_| good.clone()), [0; 0]);
+        assert!(!zone.play(30, |_| refused(is_http)).is_empty());
+    }
+}
+
+#[test]
+fn usual_share_of_an_alarm_is_the_counted_one() {
+    // The cases: a new edge, a history that ends within the outage, the detector's alarm, and an edge that always fails a little.
+    for (good_seconds, before, failed, usually) in [
+        (4, 0, 20, 0.0),
+        (116, 0, 20, 0.0),
+        (130, 0, 20, 0.0),
+        (600, 0, 2, 0.0),
+        (600, 1, 20, 0.05),
+    ] {
+        let mut zone = Zone::default();
+        zone.monitor.means_at = u64::MAX - MEAN;
+        let mean = MeanShares {
+            failed: if failed == 20 { 0.4 } else { 0.02 },
+            ..MeanShares::default()
+        };
+        zone.monitor.means.insert(String::new(), mean);
+        zone.play(good_seconds, |_| requests(before, 5.0));
+        zone.play(200, |_| requests(failed, 5.0));
+        let window = crate::Window {
+            findings: Some(zone.findings()),
+            ..crate::Window::default()
+        };
+        let alarm = crate::alarms::of(&[window]).remove(0);
+        assert!(
+            (alarm.usual_share - usually).abs() < 1e-9,
+            "{good_seconds} s, {failed}: {}",
+            alarm.extent()
+        );
+    }
+}

@@ -1,20 +1,42 @@
 //! Turns traffic alarms into events. One event names the cause when an alarm begins, and another is recorded when the alarm ends. This
 //! module does no I/O.
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use ursa_diagnosis::incident::History;
-use ursa_model::Timestamp;
+use ursa_diagnosis::{RefusalJudge, incident::History};
+use ursa_model::{Timestamp, kind::dataplane::Dataplane};
+use ursa_policy::Parsed;
 use ursa_state::{
-    View,
+    Catalog, Role, View,
     events::{Reason, Report, Subject},
 };
 use ursa_traffic::{
-    Window,
+    Edge, Window,
     alarms::{Alarm, Key},
     cause::Cause,
     detector,
     verdict::Proof,
 };
+
+/// Removes the refusals that a user intends from this zone's findings, so that they get no event. Returns their edges.
+pub(super) fn take_intended(window: &mut Window, view: View, proxies: Vec<Arc<Parsed<Dataplane>>>) -> BTreeSet<Edge> {
+    let catalog = Catalog {
+        role: Role::Zone,
+        durable: view,
+        observed: Default::default(),
+    };
+    let intended = RefusalJudge::new(&catalog)
+        .with_proxies(proxies)
+        .take_intended(std::slice::from_mut(window));
+    intended.into_values().flatten().map(|one| one.edge).collect()
+}
+
+/// Removes the alarms from `told` whose calls are now all refused on purpose, so that no event calls them well.
+pub(super) fn forget_intended(told: &mut BTreeMap<Key, Alarm>, intended: &BTreeSet<Edge>) {
+    told.retain(|_, alarm| !alarm.edges.iter().all(|edge| intended.contains(edge)));
+}
 
 /// Removes the causes without evidence from the alarms that will get an event. `view` has this zone's resources and their history.
 pub(super) fn examined(mut alarms: Vec<Alarm>, told: &BTreeMap<Key, Alarm>, view: &View, here: &str) -> Vec<Alarm> {
@@ -119,6 +141,7 @@ mod tests {
             calls_per_second: 10.0,
             share: 0.31,
             usual_share: 0.001,
+            expected_share: 0.001,
             p95: None,
             usual_p95: None,
             cause: Some(Cause {

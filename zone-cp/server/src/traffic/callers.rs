@@ -19,6 +19,7 @@ use ursa_traffic::{
     Ledger, Query, Window,
     callers::{Callers, RECORDS, RETENTION, Record},
     coverage::Coverage,
+    findings::DegradedEdge,
 };
 
 use super::seconds;
@@ -137,6 +138,16 @@ impl StoredCallers {
         let covered = state.callers.coverage().union(history).between(from, window.until);
         window.seconds = covered.seconds().max(1);
         Ok(())
+    }
+
+    /// Adds the record of its caller to each edge. An unreadable record may hide a call that has worked, so it adds none then.
+    pub(super) fn describe(&self, edges: &mut [DegradedEdge], now: u64) {
+        if let Some(state) = (!edges.is_empty())
+            .then(|| self.current(now))
+            .filter(|state| state.unreadable.is_empty())
+        {
+            edges.iter_mut().for_each(|one| one.caller = state.callers.record_of(&one.edge));
+        }
     }
 
     /// Writes the records that are due. `is_stopping` says that this is the last write of the process.

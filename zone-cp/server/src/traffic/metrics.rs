@@ -1,7 +1,7 @@
 //! Exports the calls of this zone's proxies as Prometheus metrics. [`super::otlp`] sends the same
 //! metrics. Names follow <https://opentelemetry.io/docs/specs/semconv/http/http-metrics/>. Metrics
 //! without a convention begin with `ursa`.
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use prometheus_client::{
@@ -141,6 +141,20 @@ impl Collector for Calls {
             ConstGauge::new(i64::try_from(total.open).unwrap_or(i64::MAX)).encode(open.encode_family(&labels(&total.edge, None))?)?;
         }
         Ok(())
+    }
+}
+
+/// The Prometheus collector that marks the edges whose calls are refused on purpose, so that alert rules can leave them out.
+#[derive(Debug)]
+pub(super) struct IntendedRefusals(pub(super) Arc<Mutex<BTreeSet<Edge>>>);
+
+impl Collector for IntendedRefusals {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let (edges, help) = (self.0.lock().clone(), "1 while the calls are refused on purpose");
+        let mut gauges = encoder.encode_descriptor("ursa_client_refused_on_purpose", help, None, MetricType::Gauge)?;
+        edges
+            .iter()
+            .try_for_each(|edge| ConstGauge::new(1_i64).encode(gauges.encode_family(&labels(edge, None))?))
     }
 }
 

@@ -1,0 +1,243 @@
+//! Tests which refusals are a notice, and which are an alarm.
+
+use ursa_model::kind::mesh_traffic_permission::DENY_IN_ALL_ZONES;
+
+use super::*;
+use crate::{Verdict, check, recovery::Recovery};
+
+const PERMISSION: Type = Type::MeshTrafficPermission;
+const REPORT: &str = "spiffe://default.east.mesh.local/workload/report";
+const REFUSALS: [Reason; 3] = [DENIED, Reason::GrpcStatus(7), Reason::Closed];
+
+fn kind_of(reason: Reason) -> Kind {
+    if reason.is_refusal() { Kind::Refused } else { Kind::Failed }
+}
+
+/// A mesh in which `report` may call `backend` too.
+fn mesh() -> Mesh {
+    let mut mesh = Mesh::new();
+    let networking = json!({"address": "192.0.2.3", "inbound": [{"port": 80}]});
+    mesh.proxy("report-1", labels("east", &[("kuma.io/workload", "report")]), networking);
+    mesh.store(PERMISSION, "report", Labels::new(), permission("allow", REPORT));
+    mesh
+}
+
+fn denying(entry: Value) -> Value {
+    json!({"rules": [{"default": {"deny": [entry]}}]})
+}
+
+/// Lets the calls of one more caller end with `reason`.
+fn add_caller(mesh: &Mesh, evidence: &mut Evidence, workload: &str, reason: Reason) {
+    let mut degraded = findings(&mut outage(mesh, 0, kind_of(reason), reason)).edges.remove(0);
+    degraded.edge.from.workload = workload.to_owned();
+    let findings = findings(evidence);
+    let index = findings.edges.len();
+    findings.changes.iter_mut().for_each(|change| change.edges.push((index, SECONDS)));
+    findings.edges.push(degraded);
+}
+
+fn pages(evidence: &Evidence) -> bool {
+    let alarms = of(evidence).alarms;
+    assert_eq!(alarms.len(), 1, "{alarms:#?}");
+    assert_eq!(alarms[0].blame == Blame::Denial, !alarms[0].alarm.certain, "{alarms:#?}");
+    check::of_incident(&alarms[0]).verdict == Verdict::Failed
+}
+
+#[test]
+fn denial_is_a_notice_that_names_the_caller_the_policy_and_its_author() {
+    for (reason, zone) in REFUSALS.into_iter().flat_map(|reason| [(reason, "east"), (reason, "west")]) {
+        let mut mesh = mesh();
+        let unchanged = revision(&mesh);
+        mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", FRONTEND));
+        let mut evidence = outage(&mesh, unchanged, kind_of(reason), reason);
+        findings(&mut evidence).edges[0].edge.to.zone = zone.to_owned();
+        assert!(!pages(&evidence), "{reason:?} in {zone}");
+        let found = check::of_incident(&of(&evidence).alarms[0]);
+        let message =
+            format!("Calls from frontend to backend in {zone} are denied. MeshTrafficPermission shut, written by ada, denies them");
+        assert_eq!((found.message, found.advice), (message, String::new()));
+    }
+}
+
+#[test]
+fn deny_entry_is_intended_only_if_it_names_the_caller_at_the_called_port() {
+    let id = |kind: &str, value: &str| json!({"spiffeID": {"type": kind, "value": value}});
+    let admin = json!({"type": "Prefix", "value": "/admin"});
+    let with = |mut base: Value, key: &str, value: Value| {
+        base[key] = value;
+        base
+    };
+    let exact = denying(id("Exact", FRONTEND));
+    let target = |workload: &str, section: &str| {
+        let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": workload}, "sectionName": section});
+        with(exact.clone(), "targetRef", target)
+    };
+    let of_path = denying(with(id("Exact", FRONTEND), "path", admin.clone()));
+    let of_west = denying(id("Exact", &FRONTEND.replace("east", "west")));
+    let none = ("tier", "");
+    for (spec, label, reason, is_alarm) in [
+        (target("backend", "http"), none, DENIED, false),
+        (denying(id("Prefix", FRONTEND)), none, DENIED, false),
+        (of_path.clone(), none, DENIED, false),
+        (of_west.clone(), (DENY_IN_ALL_ZONES, "true"), DENIED, false),
+        (denying(id("Prefix", "spiffe://default.")), none, DENIED, true),
+        (denying(id("Prefix", FRONTEND.trim_end_matches("end"))), none, Reason::Closed, true),
+        (denying(json!({"path": admin})), none, DENIED, true),
+        (of_path, none, Reason::Closed, true),
+        (of_west, none, Reason::Closed, true),
+        (target("backend", "admin"), none, Reason::Closed, true),
+        (target("other", "http"), none, Reason::Closed, true),
+        (exact.clone(), ("kuma.io/effect", "shadow"), Reason::Closed, true),
+        (exact.clone(), none, ERROR, true),
+    ] {
+        let mut mesh = mesh();
+        let unchanged = revision(&mesh);
+        mesh.store(PERMISSION, "shut", [(label.0.to_owned(), label.1.to_owned())].into(), spec.clone());
+        let evidence = outage(&mesh, unchanged, kind_of(reason), reason);
+        assert_eq!(pages(&evidence), is_alarm, "{spec} {label:?} {reason:?}");
+    }
+}
+
+#[test]
+fn denial_neither_hides_nor_explains_the_outage_of_another_caller() {
+    for (denied, other, removes_allow) in [
+        (DENIED, DENIED, true),
+        (Reason::Closed, Reason::Closed, true),
+        (Reason::Closed, Reason::Closed, false),
+        (DENIED, ERROR, false),
+    ] {
+        let mut mesh = mesh();
+        let unchanged = revision(&mesh);
+        mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", FRONTEND));
+        if removes_allow {
+            mesh.delete(PERMISSION, "report");
+        }
+        let mut evidence = outage(&mesh, unchanged, kind_of(denied), denied);
+        add_caller(&mesh, &mut evidence, "report", other);
+        let [alarm, notice] = &of(&evidence).alarms[..] else {
+            panic!("{:#?}", of(&evidence));
+        };
+        assert!(alarm.is_acute() && notice.blame == Blame::Denial, "{alarm:#?}");
+        assert_eq!(Vec::from_iter(alarm.alarm.callers.iter().map(ToString::to_string)), ["report"]);
+        assert!(!alarm.advice.contains("shut") && alarm.alarm.others.is_empty(), "{alarm:#?}");
+        assert_eq!(alarm.advice.contains("MeshTrafficPermission report`"), removes_allow, "{alarm:#?}");
+    }
+}
+
+#[test]
+fn denial_is_known_without_the_proxies_of_the_caller_or_of_the_service() {
+    let mut mesh = mesh();
+    let mut spec = permission("deny", "spiffe://default.east.mesh.local/workload/gone");
+    spec["targetRef"] = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "backend"}, "sectionName": "http"});
+    mesh.store(PERMISSION, "shut", Labels::new(), spec);
+    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, Reason::Closed);
+    findings(&mut evidence).edges[0].edge.from.workload = "gone".to_owned();
+    assert!(pages(&evidence), "the caller's identity is not known");
+    findings(&mut evidence).edges[0].caller.identities = ["spiffe://default.east.mesh.local/workload/gone".to_owned()].into();
+    assert!(!pages(&evidence));
+    evidence.catalog.observed = Default::default();
+    assert!(!pages(&evidence));
+}
+
+#[test]
+fn lifted_denial_stays_a_notice_unless_the_calls_go_on_failing() {
+    let mut mesh = mesh();
+    mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", FRONTEND));
+    mesh.delete(PERMISSION, "shut");
+    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, Reason::Closed);
+    for (later, is_alarm) in [(4, false), (60, true)] {
+        findings(&mut evidence).edges[0].last_bad = Some(SECONDS + later);
+        assert_eq!(pages(&evidence), is_alarm, "the last bad call came {later} s later");
+    }
+}
+
+#[test]
+fn refused_stranger_is_a_notice_and_a_former_caller_an_alarm() {
+    let everybody = json!({"rules": [{"default": {"allow": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]}}]});
+    for reason in REFUSALS {
+        for (removed, never_worked, is_alarm) in [
+            (everybody.clone(), true, false),
+            (everybody.clone(), false, true),
+            (permission("allow", "spiffe://default.east.mesh.local/workload/new"), true, true),
+        ] {
+            let mut mesh = mesh();
+            let networking = json!({"address": "192.0.2.4", "inbound": [{"port": 80}]});
+            mesh.proxy("new-1", labels("east", &[("kuma.io/workload", "new")]), networking);
+            mesh.store(PERMISSION, "open", Labels::new(), removed.clone());
+            let unchanged = revision(&mesh);
+            mesh.delete(PERMISSION, "open");
+            let mut evidence = outage(&mesh, unchanged, kind_of(reason), reason);
+            let degraded = &mut findings(&mut evidence).edges[0];
+            (degraded.edge.from.workload, degraded.caller.never_worked) = ("new".to_owned(), never_worked);
+            assert_eq!(pages(&evidence), is_alarm, "{reason:?} {removed} {never_worked}");
+        }
+    }
+    let mesh = mesh();
+    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, Reason::Closed);
+    findings(&mut evidence).edges[0].caller.never_worked = true;
+    assert!(pages(&evidence), "an allowed caller is no stranger");
+}
+
+#[test]
+fn sent_alarm_does_not_wait_for_a_denied_caller() {
+    let mut mesh = mesh();
+    let evidence = |mesh: &Mesh, report_fails: bool| {
+        let mut evidence = outage(mesh, revision(mesh), Kind::Failed, Reason::Closed);
+        evidence.findings[0].zone = "east".to_owned();
+        if report_fails {
+            add_caller(mesh, &mut evidence, "report", Reason::Closed);
+        }
+        evidence
+    };
+    let [of_frontend, of_both] = [false, true].map(|both| of(&evidence(&mesh, both)).alarms[0].baselines().remove(0));
+    assert!(Recovery::of(&evidence(&mesh, false)).assess(&of_frontend).is_bad());
+    mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", FRONTEND));
+    assert!(Recovery::of(&evidence(&mesh, true)).assess(&of_both).is_bad());
+    let mut evidence = evidence(&mesh, false);
+    assert!(Recovery::of(&evidence).assess(&of_frontend).is_good());
+    assert!(
+        !Recovery::of(&evidence).assess(&of_both).is_good(),
+        "no call of report has worked yet"
+    );
+    let mut flow = ursa_traffic::ledger::Flow {
+        edge: findings(&mut evidence).edges[0].edge.clone(),
+        ..Default::default()
+    };
+    (flow.edge.from.workload, flow.counts.requests) = ("report".to_owned(), 50);
+    evidence.calls = vec![Window {
+        zone: "east".to_owned(),
+        flows: vec![flow],
+        ..Window::default()
+    }];
+    assert!(Recovery::of(&evidence).assess(&of_both).is_good());
+}
+
+#[test]
+fn failures_of_a_denied_service_stay_an_alarm_that_names_the_denial() {
+    let mut mesh = mesh();
+    let backend = FRONTEND.replace("frontend", "backend");
+    mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", &backend));
+    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
+    add_caller(&mesh, &mut evidence, "backend", Reason::Closed);
+    findings(&mut evidence).edges[1].edge.to.name = "pay".to_owned();
+    let alarm = of(&evidence).alarms.remove(0);
+    assert!(alarm.is_acute() && alarm.root.is_none(), "{alarm:#?}");
+    assert!(alarm.reason.contains("Calls from backend to pay in east are denied"), "{alarm:#?}");
+}
+
+#[test]
+fn earlier_denial_of_most_callers_does_not_hide_the_change_that_refuses_the_last_one() {
+    let mut mesh = mesh();
+    mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", FRONTEND));
+    let unchanged = revision(&mesh);
+    mesh.delete(PERMISSION, "report");
+    let mut evidence = outage(&mesh, unchanged, Kind::Refused, DENIED);
+    for workload in ["frontend", "frontend", "report"] {
+        add_caller(&mesh, &mut evidence, workload, DENIED);
+    }
+    for denied in &mut findings(&mut evidence).edges[..3] {
+        denied.health = Health::of_outage(SECONDS - 16, SECONDS - 16, SECONDS + 62);
+    }
+    let alarm = of(&evidence).alarms.remove(0);
+    assert!(alarm.advice.contains("MeshTrafficPermission report`"), "{alarm:#?}");
+}
