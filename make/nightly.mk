@@ -18,7 +18,7 @@ test-long: prerequisites envoy ## test: run the tests that take minutes each, wh
 	$(nextest) -E 'not default()'
 
 test-older: prerequisites envoy last-release ## test: run zones and proxies of the last release beside the built programs | OLD=folder has that release's programs
-	export OLDER_PROGRAMS="$(call old_programs,debug)"; $(nextest) clouds::options nightly::lost a_zone_that_forgets streams::large_zone
+	export OLDER_PROGRAMS="$(call old_programs,debug)"; $(nextest) clouds::options nightly::lost alarm_lost_by_its_zone_stays_open streams::large_zone
 
 RENEWALS := test(/^envoy_life::/)
 renewals: prerequisites envoy ## fault: renew 30-second certificates under traffic for five minutes; no handshake may fail
@@ -40,6 +40,6 @@ endif
 
 RUN_ELSEWHERE := $(RENEWALS) | ($(WITH_KUMA)) | test(/^providers::/) | package(=ursa-cluster-tests) | package(=ursa-migrate)
 # Two child processes of other tests, and the writer of a fixture.
-NO_TESTS := test(=agent::agent) | test(=files::child) | test(=older::a_folder_for_later_programs)
+NO_TESTS := test(=agent::agent) | test(=files::child) | test(=older::write_fixture_folder_for_later_versions)
 test-ignored: prerequisites envoy ## test: run the ignored tests that have no other target; most are measurements
 	$(nextest) --run-ignored only --test-threads 1 -E 'not ($(RUN_ELSEWHERE) | $(NO_TESTS))'

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_of_a_context_is_sent_to_another_address() {
+    fn context_credentials_are_not_sent_to_another_address() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("config.yaml");
         std::fs::write(

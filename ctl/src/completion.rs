@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_before_say_what_comes_next() {
+    fn completion_depends_on_the_preceding_words() {
         let name = |kind: &str| WordKind::Name(kind.to_owned());
         for (line, expected) in [
             ("get ", WordKind::Type),

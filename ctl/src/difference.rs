@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_differs_is_shown() {
+    fn diff_shows_only_changed_lines() {
         let before = json!({"type": "T", "name": "x", "spec": {"a": 1, "b": 2}});
         let after = json!({"type": "T", "name": "x", "spec": {"a": 1, "b": "\u{1b}[2J"}});
         assert_eq!(lines(Some(&before), Some(&before), Paint(false)).unwrap(), "");
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_stay_secret() {
+    fn diff_hides_secret_data() {
         let secret = |data: &str| json!({"type": "Secret", "name": "x", "data": data});
         let shown = lines(Some(&secret("b25l")), Some(&secret("dHdv")), Paint(false)).unwrap();
         assert!(

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_short() {
+    fn durations_are_formatted_compactly() {
         for (seconds, text) in [
             (-5, "0s"),
             (119, "119s"),

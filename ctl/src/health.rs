@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_verdict_of_the_control_plane_counts_and_an_overview_without_one_is_judged_here() {
+    fn health_comes_from_the_server_or_is_computed_as_fallback() {
         let inbound = json!([{"port": 80}, {"port": 81, "state": "NotReady"}]);
         let open = json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}]});
         let mut proxy = json!({"dataplane": {"networking": {"inbound": inbound}}, "dataplaneInsight": open});
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_say_why() {
+    fn false_conditions_are_shown_with_their_message() {
         let resource = json!({"status": {"conditions": [
             {"type": "Ready", "status": "False", "reason": "X", "message": "no key"}, {"type": "Other", "status": "True"}]}});
         assert_eq!(of_conditions(&resource), ["Ready: no key"]);

@@ -65,7 +65,7 @@ mod tests {
     use crate::Cli;
 
     #[test]
-    fn no_hint_hides_a_command() {
+    fn hints_shadow_no_real_command() {
         for word in HINTS.iter().flat_map(|(words, _)| *words) {
             let error = Cli::try_parse_from(["ursactl", word]).err().unwrap();
             assert!(of(&error).is_some(), "{word}: {error}");

@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_type_is_known_by_every_usual_word() {
+    fn resource_type_is_found_by_name_plural_or_short_name() {
         for word in ["MeshTimeout", "meshtimeouts", "mt", "MESH-TIMEOUT", "mesh_timeouts"] {
             assert_eq!(kinds().find(word).unwrap().name, "MeshTimeout", "{word}");
         }

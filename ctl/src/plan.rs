@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_says_what_it_leaves_out() {
+    fn plan_output_says_what_it_omits() {
         let field = json!({"path": "/timeout", "before": "\"15s\"", "after": "\"1s\""});
         let route = json!({"operation": "update", "type": "RouteConfiguration", "name": "backend", "fields": [field], "fieldCount": 1});
         let group = json!({"proxies": ["web-1"], "proxyCount": 30, "resources": [route], "resourceCount": 1, "closes": []});
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_says_which_connections_close_or_that_it_does_not_know() {
+    fn plan_says_which_connections_close_or_that_it_does_not_know() {
         let said = |group| closes(&serde_json::from_value(group).unwrap(), Paint(false));
         let closed = json!({"listener": "egress", "port": 10002, "only": ["db"], "reason": "a caller loses its permission"});
         let wanted = "    closes the connections at port 10002 (egress) for db: a caller loses its permission\n    … and 2 more listeners whose connections close\n";

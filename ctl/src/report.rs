@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_finding_says_what_to_do_below_itself() {
+    fn finding_is_rendered_with_advice_below_it() {
         let finding = Finding::new(Verdict::Failed, "web-1 is away\u{1b}[2J", "Start it");
         assert_eq!(
             render(&finding, None, Paint(false)),

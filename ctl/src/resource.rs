@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn yaml_begins_with_what_it_is_and_reads_back() {
+    fn yaml_output_begins_with_type_and_name_and_round_trips() {
         let resource = json!({"spec": {"b": "yes", "a": [1, {"x": "1.0"}]}, "name": "x", "type": "T", "kri": "k", "data": "a\nb\n", "long": "w ".repeat(90)});
         let text = yaml(&resource).unwrap();
         let keys: Vec<&str> = text
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_control_plane_adds_is_left_out() {
+    fn server_generated_fields_are_stripped() {
         let shown = json!({"type": "T", "name": "x", "kri": "k", "creationTime": "t", "labels": {"kuma.io/zone": "a", "team": "b"}});
         assert_eq!(written(&shown, None), json!({"type": "T", "name": "x", "labels": {"team": "b"}}));
         let beside = json!({"labels": {"kuma.io/zone": "c"}});

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_as_wide_as_what_is_in_them() {
+    fn column_widths_fit_their_content() {
         let text = table().without_empty().render(None, Paint(false));
         assert_eq!(
             text,
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn later_rows_stand_below_the_first() {
+    fn streamed_rows_align_with_the_first_table() {
         let mut widths = Vec::new();
         let first = table().render_below(&mut widths, None, Paint(false));
         assert_eq!(first, table().render(None, Paint(false)));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_fits_the_terminal_and_names_stay_whole() {
+    fn table_fits_the_terminal_and_names_stay_whole() {
         let text = table().with_text().without_empty().render(Some(32), Paint(false));
         assert_eq!(
             text,

@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_users_are_no_commands_for_the_terminal() {
+    fn terminal_control_characters_are_escaped() {
         assert_eq!(safe("a\x1b[31mb\u{9b}2J\r\n\tö"), "a\\u{1b}[31mb\\u{9b}2J\\u{d}\n\tö");
         assert_eq!(line("a\nb\tc\u{202e}d"), "a b c\\u{202e}d");
         assert_eq!(safe("plain – 日本"), "plain – 日本");

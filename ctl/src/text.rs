@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_texts_are_cut_by_what_is_seen() {
+    fn text_is_truncated_by_display_width() {
         assert_eq!(cut("abcdef", 6), "abcdef");
         assert_eq!(cut("abcdef", 4), "abc…");
         assert_eq!(cut("日本語", 4), "日…");

@@ -8,7 +8,7 @@ use ursa_model::labels::table::{self, Form, Rule, Writer};
 const BEGIN: &str = "<!-- From here on written by ctl/tests/documentation.rs -->\n";
 
 #[test]
-fn the_manual_has_the_latest_upgrade_notes_of_the_program() {
+fn manual_has_the_latest_upgrade_notes_of_the_program() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     let notes = std::fs::read_to_string(folder.join("src/commands/upgrade/notes.txt")).unwrap();
     let notes = Vec::from_iter(notes.split("\n## ").take(2)).join("\n## ");
@@ -26,7 +26,7 @@ fn the_manual_has_the_latest_upgrade_notes_of_the_program() {
 }
 
 #[test]
-fn the_manual_has_the_table_of_labels() {
+fn manual_has_the_table_of_labels() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join("docs/reference/labels.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let mut wanted = page.split_once(BEGIN).unwrap().0.to_owned() + BEGIN;
@@ -61,7 +61,7 @@ fn the_manual_has_the_table_of_labels() {
 }
 
 #[test]
-fn the_manual_has_the_codes_of_findings() {
+fn manual_has_the_codes_of_findings() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join("docs/reference/findings.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let mut wanted = page.split_once(BEGIN).unwrap().0.to_owned() + BEGIN + "\n| code | meaning | sent |\n|---|---|---|\n";

@@ -311,12 +311,12 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_command_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn a_command_line_of_kuma_dp_is_understood() {
+    fn command_line_of_kuma_dp_is_understood() {
         let config = load(&[
             "--cp-address=https://zone:5678",
             "--ca-cert-file",
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn who_the_proxy_is_must_be_clear() {
+    fn missing_or_conflicting_proxy_identity_flags_are_rejected() {
         assert!(load(&[]).unwrap_err().contains("who is this proxy"));
         assert!(load(&["--name=a"]).unwrap_err().contains("--mesh"));
         assert!(load(&["--name=a", "--mesh=m", "--dataplane=x"]).unwrap_err().contains("together"));

@@ -191,7 +191,7 @@ networking:
     }
 
     #[test]
-    fn a_container_finds_its_own_address_and_name_unless_they_are_given() {
+    fn container_finds_its_own_address_and_name_unless_they_are_given() {
         let template = "{type: Dataplane, mesh: m, name: 'web-{{ own.hostname }}', networking: {address: '{{ own.address }}'}}";
         let read = |variables, control_planes: &[&str]| {
             let mut config = config(template, variables);
@@ -209,7 +209,7 @@ networking:
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_dataplane_file_error_names_the_problem() {
         assert!(
             problem(TEMPLATE).contains("a variable has no value in line 3"),
             "{}",
@@ -233,7 +233,7 @@ networking:
     }
 
     #[test]
-    fn an_object_for_kubernetes_is_told_how_it_is_written_here() {
+    fn kubernetes_style_dataplane_error_explains_the_universal_format() {
         let object = "apiVersion: kuma.io/v1alpha1\nkind: Dataplane\nmesh: shop\nmetadata: {name: web-1, namespace: a}\nspec: {}\n";
         assert_eq!(
             problem(object),
@@ -245,7 +245,7 @@ networking:
     }
 
     #[test]
-    fn a_file_is_read_and_a_missing_one_named() {
+    fn file_is_read_and_a_missing_one_named() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("d.yaml");
         let config = Config {

@@ -186,13 +186,13 @@ mod tests {
     }
 
     #[test]
-    fn without_it_nothing_is_redirected() {
+    fn default_config_redirects_nothing() {
         assert_eq!(read(&Config::default()).unwrap(), Redirection::default());
         assert_eq!(read(&config(&["", " "])).unwrap(), Redirection::default());
     }
 
     #[test]
-    fn the_switch_alone_means_kumas_ports_and_dns() {
+    fn transparent_proxy_flag_defaults_to_kumas_ports_and_dns() {
         let config = Config {
             transparent_proxy: true,
             ..Config::default()
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn later_configurations_change_only_what_they_name() {
+    fn later_configs_override_only_the_fields_they_set() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tp.yaml");
         let text =
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_overrule_what_a_configuration_says_of_dns() {
+    fn dns_flags_override_the_config_file() {
         let dns = |enabled: Option<bool>, port: Option<u16>, value: &str| {
             let config = Config {
                 dns_enabled: enabled,
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_config_error_names_the_field() {
         let problem = |value: &str| read(&config(&[value])).unwrap_err().to_string();
         assert!(problem("/no/such/file").contains("/no/such/file"));
         assert!(problem("ipFamilyMode: ipv6").ends_with("`ipFamilyMode` is \"ipv6\", not dualstack or ipv4"));
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_without_effect_are_named() {
+    fn unused_settings_are_reported() {
         let settings = json!({"ipFamilyMode": "ipv4", "redirect": {"dns": false, "inbound": {"enabled": true, "prot": 1}}});
         assert_eq!(unused(&settings, ""), ["redirect.dns", "redirect.inbound.prot"]);
     }

@@ -99,7 +99,7 @@ fn signal(program: &Program, signal: Signal) {
 }
 
 #[tokio::test]
-async fn wrong_use_is_explained() {
+async fn invalid_command_line_exits_with_an_explanation() {
     let dir = tempfile::tempdir().unwrap();
     let mut program = Program::start(BINARY, dir.path(), &["run".into()], &[]);
     assert_eq!(program.ended().await.code(), Some(1));
@@ -115,7 +115,7 @@ async fn wrong_use_is_explained() {
 }
 
 #[tokio::test]
-async fn a_refusal_of_the_control_plane_ends_the_program_with_its_words() {
+async fn bootstrap_rejection_exits_with_the_control_planes_message() {
     let site = Site::new().await;
     let cp = site.control_plane(Reply::new(422, "mesh: mesh \"default\" does not exist")).await;
     let mut program = site.run(&cp, &site.fake_envoy());
@@ -144,7 +144,7 @@ async fn a_refusal_of_the_control_plane_ends_the_program_with_its_words() {
 }
 
 #[tokio::test]
-async fn the_control_plane_is_told_how_traffic_is_redirected() {
+async fn bootstrap_request_describes_the_traffic_redirection() {
     let site = Site::new().await;
     let cp = site.control_plane(Reply::new(422, "no")).await;
     let dns = network::next_port();
@@ -219,7 +219,7 @@ async fn names_of_the_mesh_are_resolved_and_kept_for_the_next_start() {
 }
 
 #[tokio::test]
-async fn a_damaged_token_ends_the_program_before_anybody_is_asked() {
+async fn malformed_token_exits_before_any_request() {
     let site = Site::new().await;
     let cp = site.control_plane(Reply::new(500, "")).await;
     let (half, rest) = TOKEN.split_at(30);
@@ -241,7 +241,7 @@ async fn a_damaged_token_ends_the_program_before_anybody_is_asked() {
 }
 
 #[tokio::test]
-async fn what_stands_around_a_token_does_not_reach_the_control_plane() {
+async fn comments_and_quotes_are_stripped_from_the_token() {
     let site = Site::new().await;
     let cp = site.control_plane(Reply::new(422, "no")).await;
     let (half, rest) = TOKEN.split_at(30);
@@ -256,7 +256,7 @@ async fn what_stands_around_a_token_does_not_reach_the_control_plane() {
 /// The control plane rejects the xDS stream of a running Envoy, for example because the token was revoked. Only Envoy receives the reason,
 /// but `dataplane` must still report that reason.
 #[tokio::test]
-async fn why_a_running_proxy_is_refused_is_told_by_the_program() {
+async fn xds_rejection_reason_is_logged_by_dataplane() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
@@ -346,7 +346,7 @@ async fn sigterm_drains_and_ends_with_zero() {
 }
 
 #[tokio::test]
-async fn a_second_signal_ends_everything_at_once() {
+async fn second_signal_ends_everything_at_once() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
@@ -392,7 +392,7 @@ async fn envoy_does_not_outlive_a_killed_program() {
 /// If Envoy has file capabilities, the kernel does not kill it when `dataplane` exits. To simulate this, the test starts an Envoy without
 /// `dataplane`.
 #[tokio::test]
-async fn an_envoy_that_was_left_behind_is_ended_by_the_next_start() {
+async fn leftover_envoy_is_terminated_by_the_next_start() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
@@ -418,7 +418,7 @@ async fn an_envoy_that_was_left_behind_is_ended_by_the_next_start() {
 }
 
 #[tokio::test]
-async fn a_bootstrap_that_envoy_refuses_ends_the_program_with_its_reason() {
+async fn bootstrap_that_envoy_refuses_ends_the_program_with_its_reason() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };

@@ -131,7 +131,7 @@ mod tests {
 
     /// A task that waits with a view keeps all resources and the whole history of that moment in memory.
     #[tokio::test]
-    async fn no_task_keeps_compacted_history() {
+    async fn compacted_history_is_freed_by_all_tasks() {
         ursa_runtime::tls::install_provider();
         let folder = tempfile::tempdir().unwrap();
         let mut config = Config {

@@ -96,7 +96,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_shown() {
+    fn encryption_status_shows_keys_progress_and_problems() {
         assert!(shown(&json!({"enabled": false})).contains("in the clear"));
         let settled = shown(&json!({"enabled": true, "settled": true, "key": "k", "keyEncryptionKey": "e", "oldKeys": []}));
         assert!(

@@ -125,7 +125,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_line_for_each_member() {
+    fn member_list_has_one_line_per_member() {
         let cluster = json!({"leader": 1, "members": [
             {"id": 1, "address": "a:1", "role": "follower", "leader": true, "healthy": true},
             {"id": 2, "address": "b:1", "role": "learner", "healthy": false},

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_export_decides_the_protocol_even_if_its_service_came_later() {
+    fn oldest_export_decides_the_protocol_even_if_its_service_came_later() {
         let exported = |zone: &str, year: u16, protocol: &str| {
             let Op::Put(mut put) = web(zone, None, &[(80, protocol)]) else {
                 unreachable!()

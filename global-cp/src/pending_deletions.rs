@@ -95,7 +95,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn every_state_has_its_words() {
+    fn each_pending_deletion_state_is_described() {
         let item = |more: Value| {
             let mut item = json!({"peer": "east", "kind": "MeshService", "count": 2, "names": ["default/a", "default/b"],
                 "since": "S", "waitsFor": "time", "connected": true, "kept": false, "node": 1});

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_the_only_vote_is_told_that_nothing_is_lost() {
+    fn recovery_promises_no_loss_only_to_the_sole_voter() {
         let nothing = "Nothing that was acknowledged is lost";
         assert!(loss(&survey(1, &[1])).contains(nothing));
         for other in [survey(1, &[1, 2]), survey(6, &[1]), survey(1, &[])] {
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_makes_a_majority_with_this_node_is_named() {
+    fn recovery_names_reachable_nodes_that_form_a_quorum() {
         let of = |mine, voters: &[u64], answering: &[u64]| quorum(&survey(mine, voters), &answering.iter().copied().collect());
         assert_eq!(of(1, &[1, 2, 3], &[]), None);
         assert!(of(1, &[1, 2, 3], &[3]).unwrap().contains("2 of 3"));

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_command_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_flags_are_reported_by_name() {
         assert!(load(&[]).unwrap_err().contains("--address is needed"));
         let error = load(&[
             "--address=::1",

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dataplane_is_that_of_the_demo() {
+    fn generated_dataplane_matches_the_demo() {
         let config = Config {
             address: "127.0.2.2".parse().unwrap(),
             egress_port: Some(10002),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_advertised_may_be_another_address() {
+    fn advertised_address_may_differ_from_the_listen_address() {
         let config = Config {
             advertised_address: Some("lb.example".into()),
             advertised_port: Some(443),

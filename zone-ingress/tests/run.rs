@@ -14,7 +14,7 @@ use ursa_test_kit::{network, wait};
 const BINARY: &str = env!("CARGO_BIN_EXE_zone-ingress");
 
 #[tokio::test]
-async fn wrong_use_is_explained() {
+async fn missing_address_flag_exits_with_an_explanation() {
     let dir = tempfile::tempdir().unwrap();
     let mut program = Program::start(BINARY, dir.path(), &["run".into()], &[]);
     assert_eq!(program.ended().await.code(), Some(1));
@@ -22,7 +22,7 @@ async fn wrong_use_is_explained() {
 }
 
 #[tokio::test]
-async fn without_a_token_it_says_how_to_make_one() {
+async fn missing_token_error_suggests_the_token_command() {
     let (dir, tasks, ready) = (tempfile::tempdir().unwrap(), Tasks::new(), network::next_address());
     let reply = Reply::new(422, "Dataplane Token is required");
     let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [reply]).await;
@@ -44,7 +44,7 @@ async fn without_a_token_it_says_how_to_make_one() {
 }
 
 #[tokio::test]
-async fn it_runs_and_tells_its_address() {
+async fn ingress_starts_and_sends_its_advertised_address() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };

@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_read() {
+    fn manual_page_is_parsed_into_commands_and_resources() {
         let page =
             Page::read("# A\n```sh\none\n```\ntext\n```bash\nnever\n```\n```yaml\ntype: Mesh\n```\n```yaml\na: 1\n```\n```sh\ntwo\n```\n");
         assert_eq!(page.commands, "one\ntwo\n");
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_must_print_what_the_page_expects() {
+    async fn command_must_print_what_the_page_expects() {
         let dir = tempfile::tempdir().unwrap();
         let terminal = Terminal {
             here: dir.path().to_owned(),

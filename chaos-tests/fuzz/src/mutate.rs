@@ -221,7 +221,7 @@ mod tests {
     const FROM: &[u8] = br#"{"a": [1, "b"], "c": {"d": true}}"#;
 
     #[test]
-    fn a_seed_gives_the_same_inputs_and_they_differ() {
+    fn mutations_are_deterministic_per_seed_and_varied() {
         let inputs = |seed| {
             let mut rng = StdRng::seed_from_u64(seed);
             let inputs = (0..3_000).map(|_| changed(&mut rng, FROM, &[b"other".to_vec()], "word"));
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn items_and_bytes_are_repeated() {
+    fn repeat_mutation_duplicates_items_and_bytes() {
         let mut rng = StdRng::seed_from_u64(1);
         let found: BTreeSet<_> = (0..500)
             .filter_map(|_| Repeated::of(&mut rng, FROM))

@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reasons_of_the_same_form_count_once() {
+    fn rejection_reasons_of_the_same_shape_count_once() {
         assert_eq!(
             form("it's no field: \"a`\\\"1\\\\\" at line 3"),
             form("it's no field: \"b\" at line 77")
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_makes_a_parser_slow_is_found() {
+    fn fuzzer_finds_input_that_makes_a_parser_quadratic() {
         // This check is quadratic: it searches the whole remaining input for the end of each bracket.
         let check = |input: &[u8]| {
             let opened = (0..input.len()).filter(|at| input[*at] == b'(');
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_is_seldom_broken_is_found_by_what_is_refused_before() {
+    fn fuzzer_follows_new_rejection_reasons_to_a_rare_bug() {
         // This parser fails only for one four-byte prefix, and gives a new rejection reason for each correct byte. Without that feedback,
         // random inputs would not find the prefix in 200,000 tries.
         let check = |input: &[u8]| match input {

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn time_may_grow_with_the_length_and_not_with_its_square() {
+    fn linear_parse_time_passes_and_quadratic_fails() {
         let (short, long) = ([b'a'; 1_000], [b'a'; 10_000]);
         let count = |input: &[u8], least: u8| input.iter().filter(|byte| std::hint::black_box(**byte) > least).count();
         let linear = parser(move |input| Ok(Answer::refused((0..2_000).map(|_| count(input, b'b')).sum::<usize>())));

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_open_streams_count() {
+    fn only_open_subscriptions_are_read_from_the_overview() {
         let overview = json!({"items": [
             {"name": "east", "zoneInsight": {"subscriptions": [{"id": "1", "globalInstanceId": "a", "disconnectTime": "x"}, {"id": "2", "globalInstanceId": "b"}]}},
             {"name": "west", "zoneInsight": {"subscriptions": [{"id": "3", "globalInstanceId": "a", "disconnectTime": "x"}]}}]});

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_mesh_may_come_to_rest_late_but_must_do_so() {
+    async fn mesh_must_converge_before_the_deadline() {
         assert_eq!(
             verdict(|n| if n < 5 { Err("lags".to_owned()) } else { Ok(n.min(20)) }).await,
             Ok(())
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_envoy_is_warm_only_if_it_shows_both_gauges_at_zero() {
+    async fn envoy_is_warm_only_if_it_shows_both_gauges_at_zero() {
         let socket = std::env::temp_dir().join(format!("ursa-at-rest-{}.sock", std::process::id()));
         let listener = tokio::net::UnixListener::bind(&socket).unwrap();
         let verdict = async |page: String| {
@@ -189,7 +189,7 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "at the end of the test, web-2 lags")]
-    async fn an_ending_fails_the_test_unless_it_has_a_reason() {
+    async fn unconverged_mesh_fails_the_test_unless_excused() {
         let excused = Ending::default();
         excused.not_at_rest("the test ends with a refused listener");
         excused.assert(async || Err("web-1 lags".to_owned()));

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_variable_ranks_above_the_pinned_envoy() {
+    fn environment_variable_overrides_the_pinned_envoy() {
         let file = std::env::current_exe().unwrap();
         let other = PathBuf::from("/bin/sh");
         assert_eq!(choose(Some(other.clone().into()), &file), Some(other));
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "ENVOY_BIN is /no/such/envoy, which is not a file")]
-    fn a_wrong_variable_fails_the_test() {
+    fn envoy_variable_with_a_missing_path_fails_the_test() {
         choose(Some("/no/such/envoy".into()), Path::new("/bin/sh"));
     }
 }

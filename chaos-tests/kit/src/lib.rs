@@ -56,8 +56,8 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn a_skip_fails_unless_it_is_allowed_outside_of_ci() {
-        const NAME: &str = "tests::a_skip_fails_unless_it_is_allowed_outside_of_ci";
+    fn skip_fails_unless_it_is_allowed_outside_of_ci() {
+        const NAME: &str = "tests::skip_fails_unless_it_is_allowed_outside_of_ci";
         if std::env::var_os("IS_CHILD").is_some() {
             return super::skip("no reason");
         }

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn later_calls_keep_the_namespace_and_give_new_numbers() {
+    fn repeated_isolation_keeps_the_namespace_and_allocates_new_ports() {
         let listener = TcpListener::bind(next_address()).unwrap();
         isolate();
         TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_process_is_inside_and_no_route_leads_out() {
+    fn child_process_is_inside_and_no_route_leads_out() {
         isolate();
         let devices = Command::new("cat").arg("/proc/net/dev").output().unwrap().stdout;
         let namespace = Command::new("readlink").arg(MAIN_NAMESPACE).output().unwrap().stdout;
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-    async fn the_threads_of_a_running_runtime_move_too() {
+    async fn existing_runtime_threads_enter_the_namespace_too() {
         tokio::task::spawn_blocking(|| ()).await.unwrap();
         isolate();
         let own = inode(THREAD_NAMESPACE);

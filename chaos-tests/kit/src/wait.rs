@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_wait_returns_the_first_accepted_state() {
+    async fn wait_returns_the_first_accepted_state() {
         let mut states = 0..;
         assert_eq!(for_state("three", async || states.next(), |state| *state >= Some(3)).await, Some(3));
         assert_eq!(until_blocking("six", || states.next().filter(|state| *state >= 6)), 6);
@@ -203,26 +203,26 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     #[should_panic(expected = "waiting for: status 200\nlast state: 503\nthe log")]
-    async fn a_timeout_names_the_goal_the_last_state_and_the_context() {
+    async fn timeout_names_the_goal_the_last_state_and_the_context() {
         let wait = Wait::new("status 200").context(|| "the log".to_owned());
         wait.for_state(async || 503, |status| *status == 200).await;
     }
 
     #[tokio::test(start_paused = true)]
     #[should_panic(expected = "the first check did not return")]
-    async fn the_deadline_ends_a_check_that_hangs() {
+    async fn deadline_ends_a_check_that_hangs() {
         until("an answer", async || std::future::pending::<bool>().await).await;
     }
 
     #[tokio::test(start_paused = true)]
     #[should_panic(expected = "waiting for: the exit\nlast state: still pending")]
-    async fn the_deadline_ends_a_future_that_hangs() {
+    async fn deadline_ends_a_future_that_hangs() {
         within("the exit", std::future::pending::<()>()).await;
     }
 
     #[test]
     #[should_panic(expected = "waiting for: the file\nlast state: \"missing\"")]
-    fn a_blocking_wait_gives_up_too() {
+    fn blocking_wait_panics_at_its_deadline() {
         let wait = Wait::new("the file").deadline(Duration::from_millis(5));
         wait.until_blocking(|| Err::<(), _>("missing"));
     }

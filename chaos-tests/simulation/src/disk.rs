@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn effects_are_counted_and_harmless_calls_are_not() {
+    fn disk_counts_only_injected_faults() {
         let (sim, _, disk, effects) = disk();
         let file = disk.create(Path::new("/a")).unwrap();
         file.write_at(0, b"one").unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_sync_takes_until_the_process_goes_on() {
+    async fn sync_lasts_until_the_process_pause_ends() {
         let (sim, process, disk, effects) = disk();
         assert_eq!(disk.sync_time(), None);
         sim.set_sync_time(ms(2)..ms(2));

@@ -123,7 +123,7 @@ mod tests {
 
     /// Fails if a new field of `Effects` is missing from `each` or from the `+=` implementation.
     #[test]
-    fn every_field_is_added_and_named() {
+    fn effects_sum_and_list_cover_every_field() {
         let fields = serde_json::to_value(Effects::default()).unwrap();
         let ones = fields.as_object().unwrap().keys().map(|name| (name.clone(), 1.into()));
         let one: Effects = serde_json::from_value(serde_json::Value::Object(ones.collect())).unwrap();

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_decides_what_a_thread_draws() {
+    fn thread_randomness_is_determined_by_the_seed() {
         assert_eq!(drawn(Some(1)), drawn(Some(1)));
         let (other, unseeded) = (drawn(Some(2)), drawn(None));
         let one = drawn(Some(1));
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_day_stands_still_on_a_thread_with_a_seed() {
+    fn wall_clock_is_frozen_on_a_seeded_thread() {
         let today = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let seeded = std::thread::spawn(move || {
             seed_this_thread(1);

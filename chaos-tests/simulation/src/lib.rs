@@ -2,7 +2,7 @@
 //! nodes and clients did.
 //!
 //! A run follows entirely from its seed, on any machine: it has one thread and one source of randomness, and nothing reads a clock. So a
-//! seed that failed fails again (`the_same_seed_gives_the_same_trace` in `tests/it/seeds.rs`).
+//! seed that failed fails again (`same_seed_gives_the_same_trace` in `tests/it/seeds.rs`).
 //!
 //! | command | what it runs |
 //! |---|---|

@@ -64,7 +64,7 @@ mod tests {
     use crate::{ms, pause};
 
     #[tokio::test(start_paused = true)]
-    async fn the_longest_pause_counts_and_everybody_waits_for_it() {
+    async fn overlapping_pauses_block_until_the_longest_ends() {
         let effects = EffectCounter::default();
         let process_pause = ProcessPause::new(effects.clone());
         assert!(!process_pause.is_on());

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn it_follows_through_changes_and_compaction() {
+    fn mirror_follows_changes_across_compaction() {
         let (mut state, mut copy, mut told) = (State::default(), Mirror::default(), Vec::new());
         for index in 1..=9 {
             apply(&mut state, index, if index % 3 == 0 { delete("a") } else { put("a", index) });
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_a_repeat_and_a_lost_delete_are_seen() {
+    fn mirror_detects_gaps_repeats_and_lost_deletes() {
         let mut state = State::default();
         let ops = [put("a", 1), put("b", 1), delete("a"), put("b", 2)];
         ops.into_iter().zip(1..).for_each(|(op, index)| apply(&mut state, index, op));

@@ -7,7 +7,7 @@ use serde_json::Value;
 use ursa_test_kit::network;
 
 #[test]
-fn a_short_run_counts_writes_of_both_ways() {
+fn short_benchmark_run_counts_writes_without_failures() {
     network::isolate();
     let dir = tempfile::tempdir().unwrap();
     let program = Path::new(env!("CARGO_BIN_EXE_bench"));

@@ -121,7 +121,7 @@ impl Installation {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_behind() {
+async fn check_passes_across_leader_failure_and_leaves_no_resources() {
     let it = Installation::start().await;
     let before = it.stored().await;
     let never = std::future::pending::<()>;
@@ -326,7 +326,7 @@ async fn pass(State(liar): State<Arc<Liar>>, method: Method, uri: Uri, headers: 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_lies_is_caught_by_the_judge_whose_business_it_is() {
+async fn each_falsified_response_is_caught_by_its_oracle() {
     let it = Installation::start().await;
     let (before, mut servers) = (it.stored().await, JoinSet::new());
     let (liar, address) = Liar::start(it.api(2), &mut servers).await;
@@ -364,7 +364,7 @@ async fn a_node_that_lies_is_caught_by_the_judge_whose_business_it_is() {
 }
 
 #[test]
-fn without_a_yes_it_only_says_what_it_would_do() {
+fn check_is_a_dry_run_without_the_yes_flag() {
     let token = tempfile::NamedTempFile::new().unwrap();
     let run = Command::new(env!("CARGO_BIN_EXE_chaos"))
         .args(["check", "--address", "https://127.0.0.1:1", "--token-file"])

@@ -219,7 +219,7 @@ impl Mesh {
 }
 
 #[tokio::test]
-async fn a_zone_is_drained_and_undrained_without_a_failed_call_and_a_bad_drain_is_rolled_back() {
+async fn zone_is_drained_and_undrained_without_a_failed_call_and_a_bad_drain_is_rolled_back() {
     let Some(mut mesh) = Mesh::start(1).await else { return };
     let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "edge"}});
     let gateway = json!({"targetRef": target, "listeners": [{"name": "http", "port": 8000, "protocol": "HTTP"}]});
@@ -281,7 +281,7 @@ async fn a_zone_is_drained_and_undrained_without_a_failed_call_and_a_bad_drain_i
 }
 
 #[tokio::test]
-async fn a_drain_survives_the_loss_of_the_leader_of_a_zone_and_of_the_network() {
+async fn drain_survives_the_loss_of_the_leader_of_a_zone_and_of_the_network() {
     let Some(mut mesh) = Mesh::start(3).await else { return };
     mesh.clouds.start_ingress_in("east", 2, &[]).await.unwrap();
     let everywhere = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"localityAwareness": {"disabled": true}}}]});

@@ -45,7 +45,7 @@ fn commands_of_page() -> Vec<(String, String)> {
 }
 
 #[test]
-fn two_machines_need_six_commands_before_their_call() {
+fn two_machine_guide_needs_at_most_six_setup_commands() {
     let commands = commands_of_page();
     assert!(
         commands.len() <= 7 && commands.last().unwrap().1.starts_with("curl "),
@@ -93,7 +93,7 @@ impl Drop for Machines {
 }
 
 #[test]
-fn nightly_two_machines_call_each_other_and_the_shared_one_is_operated() {
+fn nightly_two_machine_guide_works_end_to_end() {
     let (Some(bin), Some(envoy)) = (crate::programs(&PROGRAMS), ursa_test_kit::envoy::find()) else {
         return;
     };
@@ -178,7 +178,7 @@ fn nightly_two_machines_call_each_other_and_the_shared_one_is_operated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nightly_own_programs_join_a_demo_outside_of_the_repository() {
+async fn nightly_user_programs_join_a_demo_outside_the_repository() {
     ursa_test_kit::network::isolate();
     let (Some(bin), Some(envoy)) = (crate::programs(&PROGRAMS), ursa_test_kit::envoy::find()) else {
         return;

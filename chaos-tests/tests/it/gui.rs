@@ -47,7 +47,7 @@ fn programs() -> Option<(&'static Path, PathBuf)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browser_shows_and_changes_the_mesh() {
+async fn browser_shows_and_changes_the_mesh() {
     let Some((bin, driver)) = programs() else { return };
     let dir = tempfile::tempdir().unwrap();
     let fleet = Fleet::new(dir.path()).unwrap();
@@ -205,7 +205,7 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_hundred_services_in_five_zones_are_readable() {
+async fn gui_stays_readable_with_300_services_in_five_zones() {
     let Some((bin, driver)) = programs() else { return };
     let dir = tempfile::tempdir().unwrap();
     if let Err(error) = Box::pin(large_mesh(dir.path(), bin, &driver)).await {

@@ -97,7 +97,7 @@ async fn ask_ingress(host: &Host, number: u8, path: &'static str) -> Option<u16>
 }
 
 #[tokio::test]
-async fn an_ingress_that_refuses_its_configuration_gets_calls_only_if_none_is_better() {
+async fn ingress_that_rejects_its_config_is_only_a_last_resort() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
         return;
@@ -145,7 +145,7 @@ async fn an_ingress_that_refuses_its_configuration_gets_calls_only_if_none_is_be
 }
 
 #[tokio::test]
-async fn a_change_is_in_effect_only_where_envoy_runs_it() {
+async fn change_is_in_effect_only_where_envoy_runs_it() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
         return;

@@ -81,7 +81,7 @@ fn misread(mut resource: Value, how: &str) -> Value {
 
 #[tokio::test]
 #[ignore = "needs Kuma: make test-migration"]
-async fn kumas_filters_give_our_answer_in_200_random_meshes() {
+async fn kuma_rbac_filters_match_our_decisions_in_200_random_meshes() {
     let (Some(program), Some(envoy)) = (ursa_test_kit::kuma::find(), ursa_test_kit::envoy::find()) else {
         return;
     };
@@ -170,7 +170,7 @@ async fn check_calls(what: &str, expected: &Answers) {
 
 #[tokio::test]
 #[ignore = "needs Kuma: make test-migration"]
-async fn real_calls_give_our_answer_before_and_after() {
+async fn real_calls_match_our_decisions_before_and_after_migration() {
     let (Some(program), Some(envoy)) = (ursa_test_kit::kuma::find(), ursa_test_kit::envoy::find()) else {
         return;
     };

@@ -13,7 +13,7 @@ fn answering(cell: &Cell) -> std::collections::BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn a_labelled_service_fails_over_under_its_own_name_without_a_failed_call() {
+async fn labelled_service_fails_over_under_its_own_name_without_a_failed_call() {
     let Some(mut mesh) = Mesh::start().await else { return };
     mesh.clouds.sidecar_labels = vec![("ursa.io/multi-zone", "true"), ("ursa.io/slow-start", "1s")];
     // Create the service in the callers' zone (east) first. If several services have the same name, a caller's outbound resolves to the

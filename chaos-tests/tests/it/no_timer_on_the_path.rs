@@ -418,7 +418,7 @@ async fn at_once<T>(what: &str, future: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test(start_paused = true)]
-async fn from_put_to_encoded_xds_no_time_passes() {
+async fn change_reaches_xds_without_waiting_for_a_timer() {
     let tasks = Tasks::new();
     let global = Global::start(&tasks).await;
     let zone = Zone::start(&tasks, &global).await;

@@ -122,7 +122,7 @@ async fn expect_event(mesh: &Mesh, reason: &str, words: &str) {
 }
 
 #[tokio::test]
-async fn fifty_first_calls_succeed_and_each_policy_sees_them_once() {
+async fn first_calls_to_on_demand_services_succeed_and_apply_policies_once() {
     const CALLED: [&str; 4] = ["a", "b", "c", "d"];
     let Some(mut mesh) = start(&["a", "b", "c", "d", "named", "routed"]).await else {
         return;
@@ -199,7 +199,7 @@ async fn fifty_first_calls_succeed_and_each_policy_sees_them_once() {
 }
 
 #[tokio::test]
-async fn what_a_workload_has_called_works_without_the_zone_and_is_remembered() {
+async fn called_destinations_are_remembered_and_work_during_zone_outage() {
     let Some(mut mesh) = start(&["a", "b", "c"]).await else { return };
     let (second, first) = (Web::start(&mut mesh, 2).await, Web::start(&mut mesh, 1).await);
     let lasting = first.caller(&mesh, "a", COLUMNS[2]).await.reuse_connections();
@@ -264,7 +264,7 @@ async fn scan(mesh: &Mesh, first: [u8; 4]) {
 }
 
 #[tokio::test]
-async fn a_scan_of_addresses_meets_a_limit_with_and_without_the_zone() {
+async fn address_scan_is_limited_with_and_without_the_zone() {
     let Some(mut mesh) = start(&["a", "b"]).await else { return };
     let first = Web::start(&mut mesh, 1).await;
     scan(&mesh, [242, 1, 0, 0]).await;

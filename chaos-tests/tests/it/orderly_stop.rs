@@ -263,7 +263,7 @@ async fn all_right(traffic: [Load; 2]) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_told_to_stop_fails_no_call() {
+async fn graceful_stop_of_a_program_fails_no_call() {
     network::isolate();
     let bin = crate::programs(&["global-cp", "zone-cp", "dataplane", "zone-ingress", "echo-workload"]);
     let (Some(bin), Some(envoy)) = (bin, ursa_test_kit::envoy::find()) else {

@@ -39,7 +39,7 @@ async fn prune_lifts_a_denial_only_on_request_and_warns() {
 }
 
 #[tokio::test]
-async fn only_what_the_set_has_applied_and_no_longer_has_is_deleted() {
+async fn prune_deletes_only_resources_dropped_from_the_applied_set() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
         return;

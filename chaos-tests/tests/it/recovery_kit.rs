@@ -35,7 +35,7 @@ async fn fill_and_lose(site: &mut Site, zone: &str, resources: Vec<Value>, mark:
 }
 
 #[tokio::test]
-async fn a_zone_with_too_many_policies_comes_back_with_all_its_denials_or_not_at_all() {
+async fn zone_with_too_many_policies_comes_back_with_all_its_denials_or_not_at_all() {
     let Some(mut site) = Site::start().await else { return };
     let many = |sync| Vec::from_iter((0..8).map(|n| denial(&format!("deny-{n}"), sync)));
     let mut all = many("enabled");

@@ -98,17 +98,17 @@ fn missing(wanted: &Value, found: &Value, at: &str, lacking: &mut Vec<String>) {
 }
 
 #[tokio::test]
-async fn a_global_s_folder_of_the_first_format_opens_whole() {
+async fn global_data_folder_in_the_first_format_opens_completely() {
     opens("global", "global-1").await;
 }
 
 #[tokio::test]
-async fn a_zone_s_folder_of_the_first_format_opens_whole() {
+async fn zone_data_folder_in_the_first_format_opens_completely() {
     opens("zone", "zone-east").await;
 }
 
 #[test]
-fn what_is_missing_is_noticed() {
+fn comparison_detects_missing_and_changed_fields() {
     let (was, is) = (
         serde_json::json!({"a": [1, {"b": 2}], "c": 3}),
         serde_json::json!({"a": [1, {"b": 5, "new": 1}], "d": 3}),

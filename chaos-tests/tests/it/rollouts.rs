@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_reaches_its_waves_and_a_bad_one_is_taken_back() {
+async fn rollout_proceeds_in_waves_and_rolls_back_a_bad_change() {
     network::isolate();
     let Some(envoy) = ursa_test_kit::envoy::find() else { return };
     let bin = Path::new(env!("CARGO_BIN_EXE_bench")).parent().unwrap();

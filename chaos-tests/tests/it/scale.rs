@@ -7,7 +7,7 @@ use serde_json::Value;
 use ursa_test_kit::network;
 
 #[test]
-fn a_change_costs_as_much_with_forty_proxies_as_with_four_hundred() {
+fn change_costs_as_much_with_forty_proxies_as_with_four_hundred() {
     network::isolate();
     let dir = tempfile::tempdir().unwrap();
     let run = Command::new(Path::new(env!("CARGO_BIN_EXE_bench")))

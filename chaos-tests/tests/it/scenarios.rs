@@ -2,7 +2,7 @@
 use std::process::Command;
 
 #[test]
-fn an_unknown_scenario_is_refused_with_a_way_out() {
+fn unknown_scenario_error_suggests_chaos_list() {
     let run = Command::new(env!("CARGO_BIN_EXE_chaos"))
         .args(["run", "nonsense", "--envoy", "/nowhere"])
         .output()

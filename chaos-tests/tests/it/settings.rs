@@ -44,7 +44,7 @@ fn names(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn the_manual_has_the_settings_of_the_programs() {
+fn manual_has_the_settings_of_the_programs() {
     let Some(folder) = crate::programs(&PROGRAMS) else {
         return;
     };

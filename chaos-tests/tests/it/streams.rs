@@ -267,7 +267,7 @@ async fn a_zone_that_loses_its_trust_is_cut_off(bed: &mut Bed) {
 }
 
 #[tokio::test]
-async fn no_stream_closes_unless_its_plan_says_so() {
+async fn config_changes_close_only_the_streams_their_plan_predicts() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
         return;

@@ -17,11 +17,11 @@ fn chaos(arguments: &[&str]) {
 }
 
 #[test]
-fn no_judge_disagrees_in_fifteen_random_steps() {
+fn all_oracles_pass_in_fifteen_random_steps() {
     chaos(&["together", "--seed", "1", "--steps", "15", "--skip-recovery"]);
 }
 
 #[test]
-fn the_mesh_adds_no_load_to_a_service_that_sheds_it() {
+fn mesh_adds_no_load_to_a_service_that_sheds_it() {
     chaos(&["stress", "--disturbance=load-shedding", "--layout=one-zone", "--zones=up"]);
 }

@@ -25,7 +25,7 @@ const SOON: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_outlive_a_restart_and_reach_a_collector() {
+async fn traffic_statistics_survive_a_restart_and_reach_a_collector() {
     network::isolate();
     let Some(envoy) = ursa_test_kit::envoy::find() else { return };
     let bin = Path::new(env!("CARGO_BIN_EXE_bench")).parent().unwrap();

@@ -89,7 +89,7 @@ async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_node_takes_over_with_all_data() {
+async fn standby_zone_node_takes_over_with_all_data() {
     network::isolate();
     let bin = Path::new(env!("CARGO_BIN_EXE_chaos")).parent().unwrap();
     let (zone_cp, global_cp) = (bin.join("zone-cp"), bin.join("global-cp"));

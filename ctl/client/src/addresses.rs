@@ -35,7 +35,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_taken_as_people_write_them() {
+    fn addresses_parse_with_or_without_scheme_and_port() {
         assert_eq!(parsed("https://a:5682/, b:1,,c").unwrap(), ["a:5682", "b:1", "c:5682"]);
         assert_eq!(
             parsed("https://cp.example.com").unwrap(),

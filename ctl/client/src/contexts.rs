@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_through_kubectl_is_stored_in_the_fields_of_earlier_releases() {
+    fn login_through_kubectl_is_stored_in_the_fields_of_earlier_releases() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.yaml");
         let cluster = "arn:aws:eks:us-east-1:7:cluster/a \"b\" #c";
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_damaged_is_named_with_the_reason() {
+    fn file_that_is_damaged_is_named_with_the_reason() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.yaml");
         for (text, reason) in [
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_contexts_of_kumactl_are_understood() {
+    fn contexts_of_kumactl_are_understood() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config");
         let text = "contexts:\n- controlPlane: demo\n  name: demo\ncontrolPlanes:\n- coordinates:\n    apiServer:\n      authConf:\n        token: t\n      \

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_forward_ends_with_its_owner_and_a_failure_has_its_reason() {
+    fn port_forward_exits_with_its_owner_and_reports_failures() {
         let script = "echo 'Password: Forwarding from 127.0.0.1:7 -> 5682'; exec sleep 600";
         let mut forward = Forward::start(&["sh", "-c", script], Plugin::None).unwrap();
         assert!(forward.address == "127.0.0.1:7" && forward.is_running());

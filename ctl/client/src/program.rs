@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_input_may_exceed_a_pipe_and_a_failure_always_has_a_reason() {
+    fn subprocess_takes_large_input_and_reports_why_it_failed() {
         let input = "a".repeat(1 << 20);
         assert_eq!(run("cat", &[], &input).unwrap().unwrap().len(), input.len());
         for (script, reason) in [

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_is_due_unless_the_folder_has_a_recent_one() {
+    fn backup_is_due_unless_the_folder_has_a_recent_one() {
         let folder = tempfile::tempdir().unwrap();
         let schedule = Schedule {
             dir: folder.path().into(),

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_is_configured_as_its_programs_read_it() {
+    fn generated_zone_and_ingress_configs_have_the_expected_fields() {
         let address: IpAddr = "fd00::5".parse().unwrap();
         let file = zone_cp("east", &["grpcs://10.0.0.1:5685".to_owned()], &[address.to_string()], Ports::USUAL);
         let zone = read(&file);
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_has_a_dataplane_of_its_own() {
+    fn workload_has_a_dataplane_of_its_own() {
         let address = "10.0.0.7".parse().unwrap();
         let files = workload(&web(1, 8080), address, "vm.example", &["https://zone:5678".to_owned()]);
         let [dataplane, settings] = [&files[0], &files[1]].map(read);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_that_nobody_calls_has_no_inbound() {
+    fn workload_that_nobody_calls_has_no_inbound() {
         let job = Workload {
             ports: Vec::new(),
             ..web(0, 1)

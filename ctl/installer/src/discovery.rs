@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_added_once() {
+    fn discovered_node_addresses_are_deduplicated_and_bounded() {
         let mut urls = vec!["https://lb.example.com:5678".to_owned()];
         let hosts = ["10.0.0.5".to_owned(), "[fd00::6]".to_owned()];
         for _ in 0..2 {

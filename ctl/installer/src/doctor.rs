@@ -336,14 +336,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_life_of_a_token_is_in_it() {
+    fn token_lifetime_is_computed_from_its_claims() {
         assert_eq!(remaining(&json!({"iat": 100, "exp": 1100}), 1000), Some((100, 1000)));
         assert_eq!(remaining(&json!({"nbf": 100, "exp": 1100}), 1200), Some((-100, 1000)));
         assert_eq!(remaining(&Value::Null, 0), None);
     }
 
     #[test]
-    fn a_changed_redirection_is_a_failure() {
+    fn changed_redirection_is_a_failure() {
         let mut findings = Findings::default();
         redirection(
             &mut findings,

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edited_file_is_kept_in_any_encoding_and_an_unreadable_one_is_an_error() {
+    fn edited_file_is_kept_in_any_encoding_and_an_unreadable_one_is_an_error() {
         let folder = tempfile::tempdir().unwrap();
         let file = File::new(folder.path().join("zone.yaml"), "zone: east\n", Reader::Root);
         assert_eq!(file.other().unwrap(), None);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_its_mode_and_nothing_is_left_beside_it() {
+    fn file_has_its_mode_and_nothing_is_left_beside_it() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("token");
         let me = fs::metadata(folder.path()).unwrap();

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_home_of_root_is_found_by_its_number() {
+    fn root_home_is_found_by_uid() {
         assert_eq!(
             home("daemon:x:1:1::/:/bin/sh\nadmin:x:0:0:root:/home/admin:/bin/sh\n"),
             Some("/home/admin")

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cas_of_servers_sign_nodes() {
+    fn generated_server_ca_can_sign_node_certificates() {
         let dir = tempfile::tempdir().unwrap();
         ursa_runtime::tls::install_provider();
         ursa_runtime::tls::ServerTls::load_or_create(dir.path(), &["localhost".to_owned()]).unwrap();
@@ -345,14 +345,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_keeps_the_names_that_the_machine_had() {
+    fn server_names_are_read_from_the_existing_config() {
         let file = configuration::global_cp(&["10.0.0.7".to_owned(), "global.example.com".to_owned()]);
         assert_eq!(names_in(&file.text), ["10.0.0.7", "global.example.com"]);
         assert!(names_in("zone: east").is_empty());
     }
 
     #[test]
-    fn a_token_has_one_form_for_both_control_planes() {
+    fn node_token_has_one_format_for_global_and_zone() {
         let share = json!({"id": 2, "address": "10.0.0.7", "members": {"1": "10.0.0.6:5683"}, "join": "j", "certificate": "c", "key": "k",
             "ca_key": "ck", "admin": "a"});
         let global: NodeCredentials = serde_json::from_value(share.clone()).unwrap();

@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_needs_no_folder_and_tells_what_is_wrong() {
+    fn package_lock_tolerates_a_missing_folder_and_reports_other_errors() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
         assert!(
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_package_for_another_processor_is_refused() {
+    fn package_for_another_processor_is_refused() {
         let fits = |name: &str| ["x86_64", "aarch64"].map(|machine| check_architecture(Path::new(name), machine).is_ok());
         assert_eq!(fits("ursa_0.1.0_amd64.deb"), [true, false]);
         assert_eq!(fits("ursa-0.1.0-1.aarch64.rpm"), [false, true]);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_with_two_packages_is_no_bundle() {
+    fn folder_with_two_candidate_packages_yields_none() {
         let folder = tempfile::tempdir().unwrap();
         for name in ["ursa_1_amd64.deb", "ursa-1.rpm"] {
             fs::write(folder.path().join(name), "").unwrap();

@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_seen_in_the_metrics() {
+    fn zone_connection_is_detected_from_metrics() {
         let sample =
             |value: u8| format!("# TYPE kds_zone_active_connections gauge\nkds_zone_active_connections{{zone=\"east\"}} {value}\nup 1\n");
         assert_eq!(

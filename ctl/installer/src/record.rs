@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_without_a_record_is_nothing_yet() {
+    fn missing_install_record_is_default_and_corrupt_one_fails() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(Record::read_from(folder.path()), Ok(Record::default()));
         std::fs::write(folder.path().join(FILE), r#"{"zone": "east", "of_a_later_version": 1}"#).unwrap();
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn all_nodes_are_named_once() {
+    fn host_list_has_each_node_once() {
         let record = Record {
             address: "fd00::5".to_owned(),
             members: BTreeMap::from([(1, "10.0.0.1:5683".to_owned()), (2, "[fd00::5]:5683".to_owned())]),

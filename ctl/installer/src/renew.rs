@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_renewed_when_a_third_of_its_life_is_left() {
+    fn token_is_renewed_when_a_third_of_its_life_is_left() {
         let token = json!({"iat": 1000, "exp": 4000});
         assert_eq!([2999, 3001, 5000].map(|now| is_due(&token, now)), [false, true, true]);
         assert!(!is_due(&Value::Null, 5000));

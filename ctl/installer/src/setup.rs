@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_called_by_a_name_or_an_address() {
+    fn host_must_be_a_dns_name_or_ip_address() {
         for good in ["global.example.com", "10.0.0.5", "fd00::5", "lb_1"] {
             assert_eq!(host(good).as_deref(), Ok(good));
         }

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rollout_switches_a_machine_once_and_undoes_only_its_own_work() {
+    fn rollout_upgrades_a_machine_once_and_undoes_only_its_own_upgrade() {
         let acts = |order, last, is_installed| decide(order, last, "2", is_installed, Ok(())).1;
         assert!(acts(Order::Upgrade(1), None, false));
         assert!(!acts(Order::Look, None, false));

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_flag_of_the_unit_is_kept_or_refused() {
+    fn each_systemd_unit_flag_is_kept_or_rejected() {
         let of = |command: &str| {
             let files = "--ca-cert-file /c --dataplane-file /d --dataplane-token-file=/t";
             Flags::of(&format!(

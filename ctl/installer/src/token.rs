@@ -164,7 +164,7 @@ mod tests {
     const ZONE: &str = "ursa1.eyJraW5kIjoiem9uZSIsImlkIjoiaSIsInNlY3JldCI6InMiLCJuYW1lIjoiZWFzdCIsImFkZHJlc3NlcyI6WyJodHRwczovL2E6NTY4MiJdLCJjYSI6Ii0tLS0tQkVHSU4gQ0VSVElGSUNBVEUtLS0tLSIsImV4cGlyZXMiOiIyMDIwLTAxLTAxVDAwOjAwOjAwWiJ9";
 
     #[test]
-    fn a_token_is_read_as_people_save_it() {
+    fn token_parses_despite_comments_and_line_breaks() {
         let token = Token::parse(&format!("# for the new machine\r\n  {ZONE}\r\n")).unwrap();
         assert_eq!((token.kind, token.name.as_str(), token.mesh.as_deref()), (Kind::Zone, "east", None));
         assert!(token.has_expired());
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_refused() {
+    fn malformed_token_is_rejected() {
         for wrong in ["", "eyJhbGciOiJ9", "ursa1.", "ursa1.%", &ZONE[..120], "ursa1.e30"] {
             assert!(Token::parse(wrong).is_err(), "{wrong}");
         }

@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_is_added_once() {
+    fn changing_an_existing_workload_needs_force() {
         let mut record = Record::default();
         let web = choose(&record, "web", "default", &service(8080), false).unwrap();
         assert_eq!((web.slot, web.protocol.as_str()), (0, "tcp"));
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_a_workload_is_refused() {
+    fn workload_with_invalid_name_or_used_port_is_rejected() {
         let mut record = Record::default();
         for name in ["", "Web", "1a", "a-", "a/b", "zone-ingress", &"w".repeat(64)] {
             assert_eq!(

@@ -212,7 +212,7 @@ mod tests {
     use crate::{File, Options};
 
     #[test]
-    fn a_list_that_is_too_wide_fails_the_conversion() {
+    fn converted_permission_that_widens_access_fails_the_conversion() {
         let text = "type: TrafficPermission\nname: web\nsources: [{match: {kuma.io/service: web}}]\ndestinations: [{match: {kuma.io/service: db}}]";
         let mut migration = crate::convert(
             &[File {

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn lock_is_own_only_with_the_mark_of_its_revision() {
+    fn helm_lock_is_ours_only_if_labelled_with_its_revision() {
         let locked = Release {
             revision: 3,
             ..release(ZONE, json!({}))
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn repositories_of_another_build_are_kept_and_own_defaults_stay_defaults() {
+    fn only_non_default_image_repositories_are_kept_in_values() {
         let mut zone = release(ZONE, json!({}));
         zone.keep_repositories(&defaults(ZONE)).unwrap();
         assert_eq!(zone.values, json!({}));

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn label_is_kept_only_by_the_tool_that_owns_it() {
+    fn gitops_tool_that_manages_the_label_is_identified() {
         let keeper = |manager: &str, label: &str| {
             let entry = json!({"manager": manager, "fieldsV1": {"f:metadata": {"f:labels": {format!("f:{label}"): {}}}}});
             label_keeper(&serde_json::from_value(json!({"metadata": {"managedFields": [entry]}})).unwrap())

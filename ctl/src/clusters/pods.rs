@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_is_broken_only_after_the_time_that_a_start_takes() {
+    fn pod_counts_as_broken_only_after_its_startup_allowance() {
         let running = |restarts: u8, since: &str| json!({"restartCount": restarts, "state": {"running": {"startedAt": since}}});
         let waiting = |reason: &str| json!({"state": {"waiting": {"reason": reason}}});
         let (plain, slow) = (json!({}), json!({"startupProbe": {"failureThreshold": 60}}));

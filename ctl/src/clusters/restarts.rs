@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_workload_loses_only_unready_pods_that_come_back() {
+    fn broken_workload_replaces_only_unready_recreatable_pods() {
         for (kind, can_create_pods, pods, is_replaced) in [
             ("Deployment", true, &["", ""][..], true),
             ("Deployment", true, &["", "ready"], false),

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_that_stops_the_last_pod_is_known() {
+    fn restart_that_stops_the_last_pod_counts_as_downtime() {
         let rolling = |replicas: u8, most: Value| json!({"replicas": replicas, "strategy": {"rollingUpdate": {"maxUnavailable": most}}});
         for (spec, is_down) in [
             (rolling(1, json!("25%")), false),
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn sample_pod_needs_no_claim_and_no_newer_field() {
+    fn sample_pod_drops_volume_claims_and_unknown_fields() {
         let container = json!({"name": "app", "env": [{"name": "A", "valueFrom": {"fileKeyRef": {"key": "a"}}}]});
         let spec = json!({"template": {"spec": {"containers": [container]}}, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
         assert_eq!(

@@ -280,7 +280,7 @@ mod tests {
     };
 
     #[test]
-    fn a_namespace_is_opened_only_if_nothing_protects_it() {
+    fn add_makes_a_namespace_permissive_only_if_nothing_protects_it() {
         assert_eq!(must_open(SHOP, &[], false, true), Ok(true));
         // It is locked, and one port is open. The same namespace of another zone is unlocked.
         let others = [
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repetition_ends_an_interrupted_run_and_keeps_a_recording() {
+    fn repeated_add_finishes_an_interrupted_run_and_keeps_recording() {
         assert_eq!(must_open(SHOP, &[SHOP.permissive("m", ADDING)], true, false), Ok(true));
         assert_eq!(must_open(SHOP, &[SHOP.permissive("m", RECORDING)], true, false), Ok(false));
     }

@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alarm_shows_its_cause_and_stays_text() {
+    fn alarm_shows_its_cause_with_control_characters_escaped() {
         let alarm = json!({
             "id": "0a1b", "state": "firing", "severity": "critical", "mesh": "shop", "notified": ["chat", "pager"],
             "summary": "Calls to pay fail", "reason": "/a\u{1b}[2J\nb", "advice": "Read its log",

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_away_is_seen() {
+    fn status_table_shows_an_unreachable_node() {
         let cluster = json!({"leader": 1, "quorum": true, "revision": 7, "history": "h", "members": [
             {"id": 1, "address": "a:1", "thisNode": true, "leader": true, "healthy": true, "role": "leader", "revision": 7},
             {"id": 2, "address": "b:1", "healthy": false, "unreachable": "refused"}]});

@@ -260,7 +260,7 @@ mod tests {
     use crate::kinds::testing::kinds;
 
     #[test]
-    fn what_goes_with_a_mesh_is_counted() {
+    fn mesh_deletion_counts_the_resources_it_also_deletes() {
         let named = ["mesh/shop", "mt/shop/a"].map(str::to_owned);
         let named = kinds().targets(&named, "").unwrap();
         let change = |kind: &str, name: &str| json!({"operation": "delete", "type": kind, "mesh": "shop", "name": name});

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_said_what_a_deletion_waits_for() {
+    fn pending_deletion_shows_what_it_waits_for() {
         for (item, wanted) in [
             (json!({"kept": true, "ends": "t"}), "never: kept"),
             (json!({"connected": true}), "when confirmed"),

@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_shown_with_how_often_it_was() {
+    fn event_row_shows_the_repeat_count() {
         let event = json!({"time": "x", "count": 7, "type": "Warning", "reason": "ProxyRefused", "message": "no\ntoken",
             "subject": {"kind": "Dataplane", "mesh": "default", "name": "web-1"}});
         let shown = table(&[typed(&event).unwrap()], true).render(None, Paint(false));

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_describes_the_field_and_its_fields() {
+    fn explain_describes_a_field_and_its_children() {
         let expected = "KIND:   MeshTrust\nFIELD:  spec.caBundles <[]Object>\n\nDESCRIPTION:\n    The trusted root certificates.\n\nFIELDS:\n  \
             pem <Object>\n    The certificates, for the type `Pem`.\n\n  type <string>\n    The format of the certificates.\n    enum: Pem\n";
         for path in ["MeshTrust.spec.caBundles", "trusts.SPEC.cabundles.", "mtrust.spec.caBundles[0]"] {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_type_shows_the_labels_that_are_its_settings() {
+    fn explain_lists_the_labels_that_configure_a_type() {
         for path in ["mesh", "mesh.labels"] {
             let page = page(path, false);
             assert!(
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_path_gets_a_suggestion() {
+    fn wrong_path_gets_a_suggestion() {
         for (path, expected) in [
             ("meshtimout.spec", "did you mean meshtimeouts?"),
             ("mt.spec.targetRf", "did you mean \"targetRef\"?"),

@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_are_those_of_kubectl() {
+    fn label_selectors_use_kubectl_syntax() {
         let all = filters(&["team=a b,,stage==c".to_owned()]).unwrap();
         assert_eq!(all, ["filter%5Blabels.team%5D=a%20b", "filter%5Blabels.stage%5D=c"]);
         assert!(filters(&["team".to_owned()]).is_err());

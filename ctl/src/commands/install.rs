@@ -374,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zone_is_named_after_its_cluster() {
+    fn zone_is_named_after_its_cluster() {
         for context in [
             "us-1",
             "US_1",

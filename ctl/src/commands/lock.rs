@@ -354,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lock_waits_for_a_zone_that_has_lost_its_calls() {
+    fn lock_waits_for_a_zone_with_too_little_traffic_history() {
         let week = 7 * 24 * HOUR;
         assert_eq!(missing_seconds(MIN_RECORDING, week, HOUR, 7), MIN_RECORDING - 7);
         assert_eq!(missing_seconds(MIN_RECORDING, week, 7, HOUR), MIN_RECORDING - 7);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rounded_window_does_not_reach_back_to_add() {
+    fn rounded_traffic_window_starts_after_the_namespace_was_added() {
         for age in MIN_WINDOW + REPORT_DELAY..9 * HOUR {
             let window = window_within(age);
             let unit = [(6 * HOUR, HOUR), (RECENT, 60)].into_iter().find(|(above, _)| window > *above);

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_policies_are_no_comments() {
+    fn suggest_output_is_yaml_with_explanations_as_comments() {
         let resource = json!({"type": "MeshTimeout", "mesh": "m", "name": "a", "spec": {}});
         let answer = json!({"seconds": 7200, "items": [{"resource": resource, "notes": ["7 calls from a\nname: evil"]}],
             "skipped": ["b\r\n---\u{85}type: Mesh\u{2028}name: x"], "unused": [{"policy": "old", "field": "spec.rules[0]", "caller": "spiffe://x"}],

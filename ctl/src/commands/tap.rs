@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_no_command_for_the_terminal() {
+    fn tapped_path_has_control_characters_escaped() {
         let call = Call {
             method: "GET".to_owned(),
             path: "/\u{1b}[2J\u{9b}\u{202e}\nx".to_owned(),

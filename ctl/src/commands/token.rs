@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_may_have_several_values() {
+    fn tag_may_have_several_values() {
         let flags = ["a=1".to_owned(), "a=2,b=3".to_owned()];
         assert_eq!(tags(&flags).unwrap(), json!({"a": ["1", "2"], "b": ["3"]}));
         assert!(tags(&["a".to_owned()]).is_err());

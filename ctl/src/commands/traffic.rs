@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn the_zone_that_answers_is_named_after_a_failover() {
+    fn zone_that_answers_is_named_after_a_failover() {
         let shown = |zones: Value| {
             let to = json!({"type": "MeshService", "name": "api", "zone": "east"});
             called(&typed(&json!({"mesh": "m", "from": {"zone": "east", "workload": "web"}, "to": to, "zones": zones})).unwrap())
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_is_told_in_words_before_the_table() {
+    fn worst_edge_is_summarized_before_the_table() {
         let picture = json!({"seconds": 60, "total": {"callsPerSecond": 12.4, "failedShare": 0.0004}, "edgeCount": 3, "edges": [{
             "mesh": "m", "from": {"zone": "east", "workload": "shop"}, "to": {"type": "MeshService", "name": "payments", "port": "http", "zone": "west"},
             "callsPerSecond": 8.25, "failedShare": 0.31, "retries": 41, "latency": {"p50": 0.0, "p95": 12.0, "p99": 50.0}, "causes": {"timeouts": 7}}]});

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn an_explanation_begins_with_the_cause_and_ends_with_what_would_help() {
+    fn explanation_begins_with_the_cause_and_ends_with_what_would_help() {
         let text = |answer: &Value| text(&typed(answer).unwrap());
         let step = |verdict: &str, message: &str| json!({"step": "name", "verdict": verdict, "message": message});
         let mut refused = step("failed", "nobody lets it in");

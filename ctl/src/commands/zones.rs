@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zone_that_is_behind_is_seen() {
+    fn zone_table_shows_a_lagging_zone() {
         let zone =
             |name: &str| json!({"name": name, "zone": {}, "zoneInsight": {"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}]}});
         let applied = json!({"revision": 9, "zones": [{"name": "a", "applied": true, "stored": 9}, {"name": "b", "applied": false, "stored": 7},

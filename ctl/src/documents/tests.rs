@@ -41,7 +41,7 @@ fn several_documents_of_every_form_are_read() {
 }
 
 #[test]
-fn objects_for_kubernetes_are_the_same_resources() {
+fn kubernetes_objects_parse_to_the_same_resources() {
     let objects = "apiVersion: kuma.io/v1alpha1\nkind: Mesh\nmetadata: {name: a}\nspec: {skipCreatingInitialPolicies: ['*']}\n---\n\
         apiVersion: kuma.io/v1alpha1\nkind: MeshTimeout\nmetadata: {name: b, namespace: ursa-system, labels: {kuma.io/mesh: a}}\nspec: {to: []}\n";
     let resources = "type: Mesh\nname: a\nskipCreatingInitialPolicies: ['*']\n---\n\
@@ -79,7 +79,7 @@ fn mistakes_are_named_with_file_and_line() {
 }
 
 #[test]
-fn variables_are_filled_in_and_templates_of_the_control_plane_stay() {
+fn variables_are_substituted_and_go_templates_are_kept() {
     let text = "type: MeshTimeout\nname: {{ name }}\nspec: {path: '/{{ .Zone }}', x: '{{y}}'}\n";
     let all = read(text, &["name=a,y=b"]).unwrap();
     assert_eq!(
@@ -94,7 +94,7 @@ fn variables_are_filled_in_and_templates_of_the_control_plane_stay() {
 }
 
 #[test]
-fn folders_are_read_in_order_and_deeper_only_when_wanted() {
+fn folders_are_read_in_order_and_recursively_only_on_request() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir(folder.path().join("in")).unwrap();
     for name in ["b.YAML", "a.json", "c.txt", ".d.yaml", "in/e.yml"] {
@@ -199,7 +199,7 @@ fn pruning_refuses_subfolders_and_links_that_were_not_read() {
 }
 
 #[test]
-fn pruning_knows_the_resources_of_files_with_other_names() {
+fn pruning_accounts_for_resources_in_skipped_files() {
     for name in ["b.yaml.txt", "b.yam", "b", "b.yaml ", ".b.yaml"] {
         let input = whole(&[""], true, |mesh| std::fs::rename(mesh.join("b.yaml"), mesh.join(name)).unwrap()).unwrap();
         assert_eq!([names(&input.documents), names(&input.skipped)], ["ac", "b"], "{name}");
@@ -212,7 +212,7 @@ fn object(more: &str) -> String {
 }
 
 #[test]
-fn a_mistake_in_metadata_moves_no_resource_to_another_mesh() {
+fn mistake_in_metadata_moves_no_resource_to_another_mesh() {
     for (more, wanted) in [
         (
             "  lables: {kuma.io/mesh: shop}",
@@ -249,7 +249,7 @@ fn a_mistake_in_metadata_moves_no_resource_to_another_mesh() {
 }
 
 #[test]
-fn an_exported_object_is_read_with_its_rollout_annotations() {
+fn exported_object_is_read_with_its_rollout_annotations() {
     let more = "  uid: u\n  generation: 2\n  labels: {kuma.io/mesh: shop, mesh: blue}\n  annotations:\n    example.com/note: a\n    \
         kuma.io/display-name: b\n    ursa.io/rollout: east; rest\n    ursa.io/rollout-min-calls: 5\nstatus: {}";
     let all = read(&object(more), &[]).unwrap();
@@ -261,7 +261,7 @@ fn an_exported_object_is_read_with_its_rollout_annotations() {
 }
 
 #[test]
-fn a_mistake_beside_the_name_moves_no_resource_to_another_mesh() {
+fn misspelt_top_level_key_is_rejected_with_a_suggestion() {
     for kind in ["MeshTimeout", "Secret"] {
         for (more, wanted) in [
             ("msh: shop", "did you mean \"mesh\"?"),
@@ -285,7 +285,7 @@ fn a_mistake_beside_the_name_moves_no_resource_to_another_mesh() {
 }
 
 #[test]
-fn no_field_of_a_spec_is_taken_for_a_misplaced_key() {
+fn spec_fields_are_not_mistaken_for_misplaced_keys() {
     for model in ursa_model::kind::ALL
         .iter()
         .filter(|kind| kind.descriptor().encoding != Encoding::Json && !kind.descriptor().read_only)

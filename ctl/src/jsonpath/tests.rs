@@ -57,7 +57,7 @@ fn some_templates_work_that_kubectl_does_not_understand() {
 }
 
 #[test]
-fn a_mistake_is_named() {
+fn invalid_template_error_names_the_position() {
     for (template, expected) in [
         ("{.items", "expected `}` at the end"),
         ("{items}", "a path such as .name"),

@@ -29,7 +29,7 @@ fn explain_and_its_completion_ask_no_control_plane() {
 }
 
 #[test]
-fn a_template_reads_what_json_prints() {
+fn jsonpath_output_reads_the_same_fields_as_json_output() {
     let (bed, _) = with_timeouts();
     for wrong in ["jsonpath", "jsonpath={.a", "jsonpath-file=missing", "jsonpth={.a}"] {
         assert_eq!(bed.run(&["get", "mt", "-o", wrong]).code, 2, "{wrong}");
@@ -91,7 +91,7 @@ fn no_form_of_a_dry_run_deletes_even_if_the_control_plane_has_no_dry_runs() {
 }
 
 #[test]
-fn a_dry_run_fails_if_the_deletion_would() {
+fn dry_run_fails_if_the_deletion_would() {
     let (bed, _) = with_timeouts();
     for (status, code) in [(StatusCode::CONFLICT, 1), (StatusCode::FORBIDDEN, 6)] {
         bed.api.lock().unwrap().first = vec![(StatusCode::OK, types()), (status, json!({"title": "T", "detail": "no"}))];
@@ -101,7 +101,7 @@ fn a_dry_run_fails_if_the_deletion_would() {
 }
 
 #[test]
-fn a_dry_run_names_the_resource_that_the_user_may_not_delete() {
+fn dry_run_names_the_resource_that_the_user_may_not_delete() {
     let (bed, _) = with_timeouts();
     let denied = (StatusCode::FORBIDDEN, json!({"title": "T", "detail": "no"}));
     let change = json!({"operation": "delete", "type": "MeshTimeout", "mesh": "default", "name": "a"});

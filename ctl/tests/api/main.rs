@@ -26,7 +26,7 @@ const TIMEOUTS: &str = "type: MeshTimeout\nname: a\nspec: {idle: 1s}\n---\ntype:
                         type: MeshTimeout\nname: c\nspec: {idle: 1s}\n---\ntype: Mesh\nname: default\n";
 
 #[test]
-fn what_is_applied_can_be_read_changed_and_deleted() {
+fn applied_resources_can_be_read_changed_and_deleted() {
     let bed = Bed::new();
     let file = bed.file("all.yaml", TIMEOUTS);
     let planned = bed.run(&["apply", "-f", &file, "--dry-run"]);
@@ -76,7 +76,7 @@ fn what_is_applied_can_be_read_changed_and_deleted() {
 }
 
 #[test]
-fn what_changes_is_shown_once_also_over_several_connections() {
+fn watch_shows_each_change_once_across_reconnects() {
     const FIRST: &str = r#"data: {"event":"item","resource":{"mesh":"default","name":"a"}}
 
 data: {"event":"item","resource":{"mesh":"default","name":"long-name"}}
@@ -145,7 +145,7 @@ fn several_resources_are_written_together_or_not_at_all() {
 }
 
 #[test]
-fn what_says_the_same_in_other_words_is_no_change() {
+fn equivalent_spec_is_reported_as_unchanged() {
     let bed = Bed::new();
     bed.api.lock().unwrap().has_changesets = true;
     let file = bed.file("all.yaml", &TIMEOUTS.replace("1s", "60s"));
@@ -164,7 +164,7 @@ fn what_says_the_same_in_other_words_is_no_change() {
 }
 
 #[test]
-fn a_mesh_takes_what_is_in_it_along_and_that_is_said() {
+fn mesh_deletion_warns_that_it_deletes_its_resources() {
     let bed = Bed::new();
     bed.api.lock().unwrap().has_changesets = true;
     let file = bed.file("all.yaml", TIMEOUTS);
@@ -183,7 +183,7 @@ fn a_mesh_takes_what_is_in_it_along_and_that_is_said() {
 
 /// Simulates `ursactl … | head -1`, where the reader closes the output early.
 #[test]
-fn work_goes_on_when_the_output_is_closed() {
+fn command_finishes_when_stdout_is_closed() {
     let bed = Bed::new();
     let file = bed.file("all.yaml", TIMEOUTS);
     let closed = |args: &[&str]| {
@@ -211,7 +211,7 @@ fn work_goes_on_when_the_output_is_closed() {
 }
 
 #[test]
-fn the_gui_does_not_wait_for_a_node_that_hangs() {
+fn gui_does_not_wait_for_a_node_that_hangs() {
     let bed = Bed::new();
     // This listener accepts connections and never responds, like a stopped process.
     let hanging = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -253,7 +253,7 @@ fn the_gui_does_not_wait_for_a_node_that_hangs() {
 }
 
 #[test]
-fn flags_may_stand_in_front_and_count_more_than_the_environment() {
+fn global_flags_may_come_first_and_override_the_environment() {
     let bed = Bed::new();
     let ca = bed.path("ca.crt");
     let before = bed.run_with(
@@ -269,7 +269,7 @@ fn flags_may_stand_in_front_and_count_more_than_the_environment() {
 }
 
 #[test]
-fn people_who_know_other_programs_find_their_way() {
+fn commands_of_other_tools_get_a_hint() {
     let bed = Bed::new();
     let logs = bed.run(&["logs", "web-1"]);
     assert!(logs.code == 2 && logs.err.contains("ursactl events proxy NAME"), "{}", logs.err);
@@ -339,7 +339,7 @@ fn each_failure_has_its_exit_code_and_says_what_to_do() {
 }
 
 #[test]
-fn a_write_whose_outcome_is_unknown_is_sent_again_with_the_same_id() {
+fn write_whose_outcome_is_unknown_is_sent_again_with_the_same_id() {
     let bed = Bed::new();
     let file = bed.file("mesh.yaml", "type: Mesh\nname: default\n");
     // The first two responses are for the request that lists the types and the request that reads the stored resource.
@@ -356,7 +356,7 @@ fn a_write_whose_outcome_is_unknown_is_sent_again_with_the_same_id() {
 }
 
 #[test]
-fn without_a_leader_the_words_of_the_node_that_answers_are_shown() {
+fn no_leader_error_comes_from_the_reachable_node() {
     let bed = Bed::new();
     let refusal = (
         StatusCode::SERVICE_UNAVAILABLE,
@@ -376,7 +376,7 @@ fn without_a_leader_the_words_of_the_node_that_answers_are_shown() {
 /// Checks that the client accepts a certificate that was issued for another of its addresses. This is needed because a zone's standby node
 /// forwards connections to the active node.
 #[test]
-fn a_certificate_may_have_the_name_of_another_node() {
+fn client_accepts_a_certificate_for_another_of_its_addresses() {
     let bed = Bed::new();
     let by_name = bed.address.replace("127.0.0.1", "localhost");
     let get = |addresses: &str| bed.run(&["types", "--address", addresses, "--ca-file", &bed.path("ca.crt")]);
@@ -387,7 +387,7 @@ fn a_certificate_may_have_the_name_of_another_node() {
 }
 
 #[test]
-fn waiting_for_zones_ends_when_they_have_it_or_when_the_time_is_over() {
+fn apply_wait_ends_when_zones_sync_or_on_timeout() {
     let bed = Bed::new();
     let file = bed.file("mesh.yaml", "type: Mesh\nname: default\n");
     let done = bed.run(&["apply", "-f", &file, "--wait"]);
@@ -398,7 +398,7 @@ fn waiting_for_zones_ends_when_they_have_it_or_when_the_time_is_over() {
 }
 
 #[test]
-fn an_editor_changes_a_resource() {
+fn edit_applies_the_editors_changes_or_shows_the_rejection() {
     let bed = Bed::new();
     bed.run(&["apply", "-f", &bed.file("all.yaml", TIMEOUTS)]);
     let edited = bed.run_with(&["edit", "mt", "a"], &[("EDITOR", "sed -i s/1s/3s/")]);
@@ -422,7 +422,7 @@ fn an_editor_changes_a_resource() {
 }
 
 #[test]
-fn an_edit_does_not_undo_what_somebody_else_changed() {
+fn edit_does_not_undo_what_somebody_else_changed() {
     let bed = Bed::new();
     let mesh = |label: &str| json!({"type": "Mesh", "name": "default", "labels": {"team": label}});
     let first = [
@@ -442,7 +442,7 @@ fn an_edit_does_not_undo_what_somebody_else_changed() {
 }
 
 #[test]
-fn contexts_can_be_chosen_also_in_front_of_the_command() {
+fn context_commands_and_leading_flags_select_the_target() {
     let bed = Bed::new();
     assert_eq!(bed.run(&["context", "current"]).out, "test\n");
     assert!(bed.run(&["config", "control-planes", "list"]).out.contains("test"));
@@ -459,7 +459,7 @@ fn contexts_can_be_chosen_also_in_front_of_the_command() {
 }
 
 #[test]
-fn the_shells_get_their_scripts() {
+fn completion_scripts_exist_for_bash_zsh_and_fish() {
     let bed = Bed::new();
     for shell in ["bash", "zsh", "fish"] {
         assert!(bed.run(&["completion", shell]).out.contains("describe"), "{shell}");

@@ -68,7 +68,7 @@ fn login_without_a_terminal_shows_its_prompt_or_fails() {
 /// The program `script` of util-linux provides the terminal.
 #[cfg(target_os = "linux")]
 #[test]
-fn login_that_always_needs_the_terminal_gets_it_in_every_call() {
+fn interactive_login_gets_the_terminal_in_every_call() {
     use std::io::Write;
     use std::process::{Command, Stdio};
 

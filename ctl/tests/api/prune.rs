@@ -28,7 +28,7 @@ fn empty_standard_input_stops_a_prune_and_is_a_warning_otherwise() {
 }
 
 #[test]
-fn a_response_that_is_no_list_is_not_an_empty_list() {
+fn response_that_is_no_list_is_not_an_empty_list() {
     let bed = Bed::new();
     for page in [
         json!("Please log in"),

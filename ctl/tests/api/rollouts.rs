@@ -22,7 +22,7 @@ fn rolling_out() -> (Bed, String) {
 }
 
 #[test]
-fn only_the_resource_of_the_rollout_is_written_again() {
+fn forced_apply_rewrites_only_the_resource_under_rollout() {
     let (bed, file) = rolling_out();
     bed.api.lock().unwrap().aborts = true;
     let done = bed.run(&["apply", "-f", &file, "--force"]);
@@ -33,7 +33,7 @@ fn only_the_resource_of_the_rollout_is_written_again() {
 }
 
 #[test]
-fn apply_fails_if_the_control_plane_lets_the_rollout_go_on() {
+fn forced_apply_fails_if_the_rollout_is_not_aborted() {
     let (bed, file) = rolling_out();
     let done = bed.run(&["apply", "-f", &file, "--force"]);
     assert!(
@@ -52,7 +52,7 @@ fn diff_names_the_rollout() {
 }
 
 #[test]
-fn a_change_whose_annotation_asks_for_a_rollout_is_not_stored_at_once() {
+fn change_whose_annotation_asks_for_a_rollout_is_not_stored_at_once() {
     let bed = Bed::new();
     let object = |annotations: &str| {
         let metadata = format!("metadata: {{name: a, annotations: {{{annotations}}}}}");

@@ -15,7 +15,7 @@ fn output(args: &[&str], responses: &[Value]) -> String {
 }
 
 #[test]
-fn a_resource_keeps_what_this_version_does_not_know() {
+fn get_keeps_fields_unknown_to_this_version() {
     let policy = json!({"name": "a", "labels": null, "later": null, "spec": {"targetRef": {"kind": "MeshSubset", "tags": {"v": "1"}}}});
     let responses = [types(), json!({"total": 1, "items": [policy]})];
     assert_eq!(output(&["get", "mt"], &responses), "NAME TARGET a MeshSubset v=1");
@@ -23,7 +23,7 @@ fn a_resource_keeps_what_this_version_does_not_know() {
 }
 
 #[test]
-fn an_unknown_right_is_listed() {
+fn whoami_lists_a_permission_unknown_to_this_version() {
     let access = json!({"rules": [{"access": ["CREATE", "LATER"]}], "allowed": true});
     let listed = output(&["auth", "whoami"], &[json!({"name": "me", "groups": null}), access.clone()]);
     assert!(listed.ends_with("create, later all all"), "{listed}");
@@ -31,7 +31,7 @@ fn an_unknown_right_is_listed() {
 }
 
 #[test]
-fn a_permission_with_an_unknown_condition_does_not_seem_to_allow_everybody() {
+fn permission_with_an_unknown_condition_does_not_seem_to_allow_everybody() {
     let types = json!({"resources": [{"name": "Dataplane", "scope": "Mesh", "path": "dataplanes"}]});
     let conf = json!({"allow": [{"later": 1}, {"spiffeID": {"type": "Prefix", "value": "spiffe://a/"}}]});
     let rule = json!({"conf": [conf], "origin": [{"resourceMeta": {"name": "p", "labels": null}}]});
@@ -46,7 +46,7 @@ fn a_permission_with_an_unknown_condition_does_not_seem_to_allow_everybody() {
 }
 
 #[test]
-fn an_upgrade_check_names_the_stored_resources_that_fail_the_validation() {
+fn upgrade_check_names_the_stored_resources_that_fail_the_validation() {
     let bed = Bed::new();
     let denial = |name: &str, path: &str| json!({"mesh": "shop", "name": name, "spec": {"rules": [{"default": {"deny": [{"path": {"type": "Exact", "value": path}}]}}]}});
     let responses = [
@@ -71,7 +71,7 @@ fn an_upgrade_check_names_the_stored_resources_that_fail_the_validation() {
 }
 
 #[test]
-fn an_unchanged_file_that_violates_a_newer_rule_gets_a_warning() {
+fn unchanged_file_that_violates_a_newer_rule_gets_a_warning() {
     let bed = Bed::new();
     let file = bed.file("old.yaml", "type: Mesh\nname: default\nlabels: {ursa.io/outbond: closed}\n");
     bed.run(&["apply", "-f", &file]);

@@ -37,7 +37,7 @@ fn waves_are_checked_before_they_are_sent_and_a_dry_run_lists_them() {
 }
 
 #[test]
-fn a_folder_is_refused_if_its_kustomization_gives_other_resources() {
+fn folder_is_refused_if_its_kustomization_gives_other_resources() {
     let bed = Bed::new();
     let folder = bed.path("mesh");
     std::fs::create_dir(&folder).unwrap();
@@ -57,7 +57,7 @@ fn a_folder_is_refused_if_its_kustomization_gives_other_resources() {
 }
 
 #[test]
-fn a_kind_of_kuma_2_is_named_with_its_replacement() {
+fn kind_of_kuma_2_is_named_with_its_replacement() {
     let bed = Bed::new();
     let file = bed.file("old.yaml", "type: Timeout\nname: a\n");
     for command in ["apply", "delete"] {
@@ -73,7 +73,7 @@ fn a_kind_of_kuma_2_is_named_with_its_replacement() {
 }
 
 #[test]
-fn no_part_of_a_name_a_selector_or_a_variable_is_dropped_in_silence() {
+fn names_selectors_and_variables_are_never_silently_ignored() {
     let bed = Bed::new();
     let file = bed.file("a.yaml", "type: MeshTimeout\nname: {{ name }}\n");
     expect(&bed, &["apply", "-f", &file, "-v", "name=b,name=a"], 0, "the last one applies");

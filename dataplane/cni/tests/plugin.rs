@@ -37,7 +37,7 @@ fn of_mesh() -> Value {
 }
 
 #[test]
-fn without_an_agent_only_pods_of_the_mesh_are_held_up() {
+fn missing_agent_blocks_only_mesh_pods() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("agent.sock");
     assert_eq!(plugin("ADD", &config(&socket, json!({"a": "b"}), 0)), (true, earlier_result()));
@@ -50,7 +50,7 @@ fn without_an_agent_only_pods_of_the_mesh_are_held_up() {
 }
 
 #[test]
-fn an_agent_that_ends_without_an_answer_is_asked_again() {
+fn agent_that_ends_without_an_answer_is_asked_again() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("agent.sock");
     let listener = UnixListener::bind(&socket).unwrap();
@@ -74,7 +74,7 @@ fn an_agent_that_ends_without_an_answer_is_asked_again() {
 }
 
 #[test]
-fn it_names_its_versions_and_refuses_bad_input() {
+fn plugin_lists_its_cni_versions_and_rejects_bad_input() {
     let (passed, versions) = plugin("VERSION", r#"{"cniVersion": "1.1.0"}"#);
     assert!(passed && versions["supportedVersions"].as_array().unwrap().contains(&json!("1.1.0")));
     assert_eq!(plugin("ADD", "{").1["code"], 6);

@@ -127,7 +127,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_dnat_for_a_captured_port_is_told() {
+    fn foreign_dnat_for_a_captured_port_is_reported() {
         let rule = |chain: &str, port: Value, target: Value| {
             let found = json!({"match": {"op": "==", "left": {"payload": {"protocol": "tcp", "field": "dport"}}, "right": port}});
             json!({"rule": {"family": "ip", "table": "nat", "chain": chain, "expr": [found, target]}})

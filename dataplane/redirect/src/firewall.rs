@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_firewall_that_drops_must_name_the_port_of_the_sidecar() {
+    fn firewall_that_drops_must_name_the_port_of_the_sidecar() {
         let accept = json!({"accept": null});
         let port = |right: Value| json!({"match": {"left": {"payload": {"protocol": "tcp", "field": "dport"}}, "right": right}});
         let about = |left: Value, right: Value| json!({"match": {"op": "in", "left": left, "right": right}});

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_captures_only_the_mesh() {
+    fn machine_captures_only_the_mesh() {
         assert_eq!(
             elements(&ruleset(&settings(), None)),
             [
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn dns_waits_for_the_resolver() {
+    fn dns_is_redirected_only_once_the_resolver_runs() {
         let mut settings = settings();
         settings.dns.capture = Some(Queries::To(vec!["10.0.0.2".parse().unwrap(), "fd00::2".parse().unwrap()]));
         let text = ruleset(&settings, None);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn exclusions_become_elements() {
+    fn exclusions_become_nftables_set_elements() {
         let mut settings = settings();
         settings.ipv6 = false;
         settings.capture_all = true;

@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_range() {
+    fn span_subtraction_leaves_the_uncovered_ranges() {
         let span = |first, last| Span { first, last };
         let whole = span(1, 65535);
         assert_eq!(subtract(whole, []), [whole]);
@@ -528,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interface_cannot_end_its_quotes() {
+    fn interface_name_cannot_inject_quotes() {
         assert!("eth0".parse::<Interface>().is_ok());
         for text in ["", "eth*", "a\"b", "a b", "a-name-that-is-too-long"] {
             assert_eq!(text.parse::<Interface>(), Err(Invalid::Interface), "{text}");

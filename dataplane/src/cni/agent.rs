@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_namespaces_of_pods_are_entered() {
+    fn agent_enters_only_pod_network_namespaces() {
         let uuid = "0f3c9a1e-7b2d-4c55-9e01-a1b2c3d4e5f6";
         assert!(is_of_pod(uuid) && is_of_pod(&format!("cni-{uuid}")));
         for other in ["vpn", "default", "cni-", "", &format!("qrouter-{uuid}")] {

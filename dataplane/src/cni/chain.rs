@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plugin_is_added_once_to_the_first_file_and_removed_again() {
+    fn plugin_is_added_once_to_the_first_file_and_removed_again() {
         let (folder, configs) = node(&[("00-kubeconfig", "x"), ("10-a.conflist", BRIDGE), ("20-b.conflist", BRIDGE)]);
         let path = configs.add().unwrap();
         assert_eq!(path, folder.path().join("10-a.conflist"));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_understood_stays_as_it_is() {
+    fn file_that_is_not_understood_stays_as_it_is() {
         for (text, why) in [
             (r#"{"type": "flannel"}"#, "no list `plugins`"),
             (r#"{"plugins": ["#, "not JSON"),

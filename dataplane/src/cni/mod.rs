@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_cannot_make_the_agent_touch_files() {
+    fn pod_cannot_make_the_agent_touch_files() {
         let allowed = flags(r#"["--capture-all", "--exclude-inbound-ports=1,2"]"#).unwrap();
         assert_eq!(allowed, ["--capture-all", "--exclude-inbound-ports=1,2", "--nameserver=10.96.0.10"]);
         for refused in [
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_allowed_flags_exist() {
+    fn flags_allowed_for_pods_exist_in_the_install_command() {
         let cli = crate::Cli::command();
         let install = cli
             .find_subcommand("transparent-proxy")

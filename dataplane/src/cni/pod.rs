@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_network_of_the_node_is_never_entered() {
+    fn network_of_the_node_is_never_entered() {
         let refused = enter(&File::open(NODE).unwrap(), |_| Ok(())).unwrap_err();
         assert!(refused.contains("network of its node"), "{refused}");
     }

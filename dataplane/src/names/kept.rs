@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_run_of_the_same_proxy_has_the_names() {
+    fn cached_names_are_restored_only_for_the_same_proxy() {
         let dir = tempfile::tempdir().unwrap();
         let kept = NamesCache::new(dir.path(), ("default", "web-1"));
         assert_eq!(kept.read(), None);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_change_is_written_at_the_end() {
+    async fn latest_names_are_cached_at_shutdown() {
         let dir = tempfile::tempdir().unwrap();
         let kept = NamesCache::new(dir.path(), ("default", "web-1"));
         let (newest, receiver) = watch::channel(None);

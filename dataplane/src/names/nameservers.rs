@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_read_as_by_the_c_library() {
+    fn resolv_conf_is_parsed_like_libc_does() {
         let text = "# nameserver 9.9.9.9\nsearch corp\nnameserver 10.0.0.2\nnameserver\t2001:db8::1  # second\nnameserver dns.corp\nnameserver fe80::1%7\n";
         let listed: Vec<String> = parse(text, PORT).iter().map(ToString::to_string).collect();
         assert_eq!(listed, ["10.0.0.2:53", "[2001:db8::1]:53", "[fe80::1%7]:53"]);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_again_when_it_has_changed() {
+    fn resolv_conf_is_reloaded_when_it_changes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("resolv.conf");
         let nameservers = Nameservers::new(path.clone(), PORT, Vec::new());
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn we_never_ask_ourselves() {
+    fn own_address_is_excluded_from_nameservers() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("resolv.conf");
         std::fs::write(&path, "nameserver 127.0.0.1\nnameserver 10.0.0.2\n").unwrap();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_stays_silent_is_asked_last_for_a_while() {
+    async fn unresponsive_nameserver_is_temporarily_tried_last() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("resolv.conf");
         std::fs::write(&path, "nameserver 10.0.0.2\nnameserver 10.0.0.3\n").unwrap();

@@ -145,7 +145,7 @@ async fn write(stream: &mut TcpStream, message: &[u8]) {
 }
 
 #[tokio::test]
-async fn a_changed_table_counts_from_the_next_query_on() {
+async fn updated_table_applies_to_the_next_query() {
     let site = Site::start(&[], 0).await;
     assert_eq!(site.ask(BACKEND).await.metadata.response_code, ResponseCode::ServFail);
     for ip in ["241.0.0.1", "241.0.0.2"] {
@@ -169,7 +169,7 @@ async fn other_queries_and_their_answers_are_passed_on_byte_for_byte() {
 }
 
 #[tokio::test]
-async fn the_next_nameserver_is_asked_when_one_fails_or_is_gone() {
+async fn next_nameserver_is_asked_when_one_fails_or_is_gone() {
     let tasks = Tasks::new();
     let failing = Nameserver::start(&tasks, "127.0.0.1", 0, FAILURE).await;
     let port = failing.address.port();
@@ -182,7 +182,7 @@ async fn the_next_nameserver_is_asked_when_one_fails_or_is_gone() {
 }
 
 #[tokio::test]
-async fn if_nobody_answers_the_client_is_told_to_try_again() {
+async fn client_gets_servfail_if_all_nameservers_fail() {
     let tasks = Tasks::new();
     let failing = Nameserver::start(&tasks, "127.0.0.1", 0, FAILURE).await;
     let port = failing.address.port();
@@ -195,7 +195,7 @@ async fn if_nobody_answers_the_client_is_told_to_try_again() {
 
 /// Simulates redirection rules that also capture the resolver's own traffic, so a forwarded query loops back to the resolver.
 #[tokio::test]
-async fn a_query_of_ours_that_comes_back_is_not_passed_on_again() {
+async fn looped_query_is_not_forwarded_again() {
     let site = Site::start(&["127.0.0.1"], 0).await;
     assert_eq!(site.ask("example.com.").await.metadata.response_code, ResponseCode::ServFail);
     assert_eq!(site.counted(Answered::BY_NOBODY), 1);
@@ -228,7 +228,7 @@ async fn one_tcp_connection_gets_whole_answers_from_the_table_and_from_a_nameser
 }
 
 #[tokio::test]
-async fn a_connection_without_a_nameserver_is_told_to_try_again() {
+async fn tcp_query_gets_servfail_without_a_nameserver() {
     let tasks = Tasks::new();
     let elsewhere = Nameserver::start(&tasks, "127.0.0.1", 0, OPAQUE).await;
     let site = Site::start(&["127.0.0.2"], elsewhere.address.port()).await;
@@ -239,7 +239,7 @@ async fn a_connection_without_a_nameserver_is_told_to_try_again() {
 }
 
 #[tokio::test]
-async fn a_taken_port_is_explained() {
+async fn taken_port_is_explained() {
     let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let error = Sockets::bind(taken.local_addr().unwrap().port(), false, &Default::default())
         .err()

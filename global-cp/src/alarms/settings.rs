@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn alertmanagers_path_is_added_once() {
+    fn alertmanager_url_gets_the_api_path_once() {
         for (given, wanted) in [
             ("http://am:9093", "http://am:9093/api/v2/alerts"),
             ("HTTP://am:9093/\r\n", "http://am:9093/api/v2/alerts"),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_type_is_not_also_missing() {
+    fn invalid_receiver_type_is_not_also_reported_as_missing() {
         let variables =
             [("TYPE", "teams"), ("URL", "http://chat")].map(|(key, value)| (format!("URSA_RECEIVERS__A__{key}"), value.to_owned()));
         let error = ursa_runtime::config::load_with_env::<Notifications>(None, variables, ())
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_receiver_is_named_without_its_secrets() {
+    fn wrong_receiver_is_named_without_its_secrets() {
         for (url, header) in [("chat/hush", "a"), ("https://me:hush@chat", "a"), ("https://chat/hush", "hush\nb")] {
             let settings = with(json!({"type": "slack", "url": url, "headers": {"authorization": header}}));
             let mut problems = Problems::new();

@@ -125,7 +125,7 @@ fn warning(topic: &str, name: &str) -> Problem {
 }
 
 #[test]
-fn an_incident_is_one_message_while_its_diagnosis_and_the_leader_change() {
+fn incident_notifies_once_across_diagnosis_and_leader_changes() {
     let mut chat = Chat::new();
     assert_eq!(chat.during(10, &calls(&[fails("checkout")])), ["Critical: checkout"]);
     let chain = calls(&[fails("pay"), follows("checkout", "pay"), follows("web", "pay")]);
@@ -144,7 +144,7 @@ fn an_incident_is_one_message_while_its_diagnosis_and_the_leader_change() {
 }
 
 #[test]
-fn an_open_alarm_hides_no_other_incident() {
+fn open_alarm_hides_no_other_incident() {
     let mut chat = Chat::new();
     let mut all = vec![fails("pay.a"), follows("checkout", "pay.a")];
     assert_eq!(chat.during(100, &calls(&all)), ["Critical: pay.a"]);
@@ -157,7 +157,7 @@ fn an_open_alarm_hides_no_other_incident() {
 }
 
 #[test]
-fn slow_calls_that_begin_to_fail_are_sent_again_and_not_resolved() {
+fn latency_alarm_escalates_to_failure_without_resolving() {
     let (mut chat, mut slow) = (Chat::new(), fails("pay"));
     slow.alarm.what = Kind::Slow;
     assert_eq!(chat.during(10, &calls(&[slow])), ["Warning: pay"]);
@@ -166,7 +166,7 @@ fn slow_calls_that_begin_to_fail_are_sent_again_and_not_resolved() {
 }
 
 #[test]
-fn a_message_begins_with_the_root_even_if_only_the_consequence_has_an_alarm() {
+fn notification_begins_with_the_root_cause() {
     let (mut chat, consequence) = (Chat::new(), follows("checkout", "pay"));
     let first = chat.during(100, &calls(std::slice::from_ref(&consequence)));
     assert_eq!(first, ["Critical: pay in west causes an incident. checkout"]);
@@ -174,14 +174,14 @@ fn a_message_begins_with_the_root_even_if_only_the_consequence_has_an_alarm() {
 }
 
 #[test]
-fn a_notice_and_a_recovery_open_no_alarm() {
+fn notice_and_a_recovery_open_no_alarm() {
     let (mut notice, mut recovering) = (fails("pay"), fails("db"));
     (notice.alarm.certain, recovering.alarm.recovering) = (false, Some(5));
     assert_eq!(Chat::new().during(300, &calls(&[notice, recovering])), NOTHING);
 }
 
 #[test]
-fn a_silent_zone_resolves_nothing() {
+fn unavailable_zone_does_not_resolve_its_alarms() {
     let (mut chat, mut seen) = (Chat::new(), calls(&[]));
     chat.during(10, &calls(&[fails("pay")]));
     seen.unavailable = [Source::Calls("east".to_owned())].into();
@@ -192,7 +192,7 @@ fn a_silent_zone_resolves_nothing() {
 }
 
 #[test]
-fn a_check_must_fail_for_the_settle_time_and_each_zones_disk_is_its_own_alarm() {
+fn failed_check_alarms_after_settle_time_and_per_zone() {
     let failed = |name: &str| Vec::from_iter(Check::all(name, vec![Finding::new(Verdict::Failed, name, "")]));
     let zone = |zone: &&str| ZoneChecks {
         zone: (*zone).to_owned(),
@@ -211,7 +211,7 @@ fn a_check_must_fail_for_the_settle_time_and_each_zones_disk_is_its_own_alarm() 
 }
 
 #[test]
-fn a_receiver_that_was_down_learns_what_it_missed() {
+fn receiver_gets_missed_notifications_after_its_outage() {
     let (mut chat, mut seen) = (Chat::new(), calls(&[fails("pay")]));
     let mut rollback = warning(ROLLBACK, "rolled back");
     rollback.trigger = Trigger::AtOnce;
@@ -227,7 +227,7 @@ fn a_receiver_that_was_down_learns_what_it_missed() {
 }
 
 #[test]
-fn a_flood_of_warnings_is_bounded_and_keeps_no_critical_alarm_out() {
+fn flood_of_warnings_is_bounded_and_keeps_no_critical_alarm_out() {
     let mut chat = Chat::new();
     let mut seen = observed((0..2000).map(|number| warning("Proxies", &format!("w{number}"))).collect());
     let sent = chat.during(150, &seen);
@@ -240,7 +240,7 @@ fn a_flood_of_warnings_is_bounded_and_keeps_no_critical_alarm_out() {
 }
 
 #[test]
-fn an_acknowledgement_is_sent_once_and_ends_with_its_incident() {
+fn acknowledgement_is_sent_once_and_ends_with_its_incident() {
     let (mut chat, seen) = (Chat::new(), calls(&[fails("pay")]));
     let listed = chat.ledger.list(&seen, chat.now).0;
     chat.during(10, &seen);
@@ -257,7 +257,7 @@ fn an_acknowledgement_is_sent_once_and_ends_with_its_incident() {
 }
 
 #[test]
-fn markup_and_control_characters_and_60_kib_stay_text() {
+fn notification_escapes_markup_and_truncates_long_text() {
     let text = "/<!channel> @here [bank](http://a) \u{1b}[2J\r\n\u{202e}&".repeat(1500);
     let mut problem = Problem::new("Calls", Severity::Critical, Subject(1), &text, &text);
     problem.description.reason = text;
@@ -277,7 +277,7 @@ fn checked(findings: Vec<Finding>) -> Observation {
 }
 
 #[test]
-fn a_finding_is_sent_as_the_table_of_codes_says() {
+fn finding_severity_follows_the_table_of_codes() {
     for &code in Code::ALL {
         let wanted = match code.sent() {
             Sent::Failures => ["Critical: x", ""],
@@ -305,7 +305,7 @@ fn a_finding_is_sent_as_the_table_of_codes_says() {
 }
 
 #[test]
-fn each_mesh_has_its_own_alarm_and_a_further_subject_is_sent() {
+fn each_mesh_has_its_own_alarm_and_new_subjects_renotify() {
     let seen = |all: &[(&str, &str)]| {
         let finding =
             |(mesh, name): &(&str, &str)| Finding::new(Verdict::Failed, *name, "").about(About::named("MeshJWT", name).in_mesh(mesh));
@@ -320,7 +320,7 @@ fn each_mesh_has_its_own_alarm_and_a_further_subject_is_sent() {
 }
 
 #[test]
-fn an_upgrade_resolves_no_alarm_of_a_check() {
+fn upgrade_does_not_resolve_an_open_check_alarm() {
     let mut chat = Chat::new();
     let earlier = Problem::new("Check", Severity::Critical, Subject::of(&["check", "", "guards"]), "old", "");
     chat.during(70, &observed(vec![earlier]));
@@ -329,7 +329,7 @@ fn an_upgrade_resolves_no_alarm_of_a_check() {
 }
 
 #[test]
-fn an_alarm_that_gets_worse_is_sent_again_and_loses_its_acknowledgement() {
+fn alarm_that_gets_worse_is_sent_again_and_loses_its_acknowledgement() {
     let bad = |what, share, summary: &str| {
         let mut incident = fails("pay");
         (incident.alarm.what, incident.alarm.share, incident.summary) = (what, share, summary.to_owned());
@@ -357,7 +357,7 @@ fn an_alarm_that_gets_worse_is_sent_again_and_loses_its_acknowledgement() {
 }
 
 #[test]
-fn an_alarm_that_gets_worse_in_its_first_minute_is_sent_again_once() {
+fn alarm_that_gets_worse_in_its_first_minute_is_sent_again_once() {
     let mut chat = Chat::new();
     for (seconds, share, wanted) in [(10, 0.2, "Critical: pay"), (10, 0.5, ""), (50, 1.0, "Worse: pay"), (300, 1.0, "")] {
         let mut incident = fails("pay");
@@ -367,7 +367,7 @@ fn an_alarm_that_gets_worse_in_its_first_minute_is_sent_again_once() {
 }
 
 #[test]
-fn an_alarm_without_calls_is_never_resolved() {
+fn alarm_without_traffic_becomes_unknown_instead_of_resolved() {
     let (mut chat, failing, quiet) = (Chat::new(), observed(problems::of_calls(&[fails("pay")], &[])), calls(&[]));
     chat.during(10, &failing);
     for (pause, wanted) in [(300, ""), (3600, "Worse: pay")] {
@@ -381,7 +381,7 @@ fn an_alarm_without_calls_is_never_resolved() {
 }
 
 #[test]
-fn a_silence_covers_a_cause_and_its_consequences_until_it_ends() {
+fn silence_covers_a_cause_and_its_consequences_until_it_ends() {
     let mut chat = Chat::new();
     let silence = |service: &str| Silence {
         service: service.to_owned(),
@@ -403,7 +403,7 @@ fn a_silence_covers_a_cause_and_its_consequences_until_it_ends() {
 }
 
 #[test]
-fn a_receiver_gets_the_alarms_that_affect_what_it_selects() {
+fn receiver_gets_the_alarms_that_affect_what_it_selects() {
     let list = |name: &str| Vec::from_iter((!name.is_empty()).then(|| name.to_owned()));
     for (mesh, namespace, service, count) in [
         ("", "shop", "", 1),
@@ -427,7 +427,7 @@ fn a_receiver_gets_the_alarms_that_affect_what_it_selects() {
 }
 
 #[test]
-fn a_node_without_a_receiver_is_named_until_no_node_has_it() {
+fn receiver_missing_on_some_nodes_is_reported() {
     let (mut ledger, without) = (Ledger::default(), problems::NodeReport::default());
     let mut with = without.clone();
     with.receivers.insert("chat".to_owned());
@@ -442,7 +442,7 @@ fn a_node_without_a_receiver_is_named_until_no_node_has_it() {
 }
 
 #[test]
-fn the_record_of_alarms_keeps_its_text() {
+fn stored_alarm_format_round_trips_unchanged() {
     let text = concat!(
         r#"{"records":[{"id":"a","description":{"topic":"Zone","code":"zone-offline","severity":"critical","summary":"s","reason":"r","#,
         r#""advice":"a","mesh":"","zone":"east","namespace":"","service":"","page":["zones"]},"since":1,"opened":2,"ended":3,"#,

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_made_anew_when_it_no_longer_serves() {
+    fn node_certificate_is_reissued_when_names_or_ca_change() {
         let dir = tempfile::tempdir().unwrap();
         let place = PodIdentity {
             run_dir: dir.path().to_owned(),

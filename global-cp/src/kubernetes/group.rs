@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_is_read_again() {
+    fn raft_group_secret_round_trips() {
         let ca = ClusterCa::generate(&"ursa".parse().unwrap(), OffsetDateTime::now_utc()).unwrap();
         for done in [&[][..], &[0], &[0, 2]] {
             let founding = Founding {

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_belongs_to_one_pod() {
+    fn node_address_maps_to_one_pod_ordinal() {
         let place = pod(2);
         assert_eq!(place.ordinal(), Some(2));
         let address = place.node_address(12);
@@ -166,7 +166,7 @@ mod tests {
 
     /// Reads the chart's files as text, so it needs no Helm.
     #[test]
-    fn the_chart_uses_the_same_names() {
+    fn helm_chart_uses_the_same_names_as_the_code() {
         let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/charts/ursa-global/templates");
         let templates = ["_helpers.tpl", "services.yaml", "statefulset.yaml", "rbac.yaml"];
         let text: String = templates

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_pods_found_the_group_and_the_others_wait_for_it() {
+    fn first_pods_bootstrap_the_group_and_later_ones_join() {
         for ordinal in 0..3 {
             assert_eq!(started(ordinal, &[], None, None), Start::Founder { id: ordinal + 1 });
         }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_data_goes_on_whoever_answers() {
+    fn node_with_data_resumes_even_if_no_member_responds() {
         let members = [member(1, 0), member(4, 1), member(3, 2)];
         for members in [None, Some(&members[..])] {
             assert_eq!(started(1, &[0, 1, 2], Some((4, true)), members), Start::Resume { id: 4 });
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_volume_makes_a_new_node_in_the_place_of_the_old_one() {
+    fn pod_with_a_lost_volume_replaces_its_old_node() {
         let members = [member(1, 0), member(2, 1), member(3, 2)];
         assert_eq!(started(1, &[0, 1, 2], None, None), Start::Wait, "it must not found anything again");
         assert_eq!(started(1, &[0, 1, 2], None, Some(&members)), Start::Join { lost: vec![2] });
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_has_left_comes_back_as_a_new_one() {
+    fn removed_node_rejoins_with_a_new_id() {
         let members = [member(1, 0), member(2, 1), member(3, 2)];
         assert_eq!(
             started(3, &[0, 1, 2], Some((4, true)), Some(&members)),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_smaller_set_loses_nodes() {
+    fn nodes_leave_only_when_the_stateful_set_shrinks() {
         assert!(leaves(3, Some(3)) && leaves(4, Some(3)) && !leaves(2, Some(3)));
         assert!(!leaves(0, Some(0)), "scaled to nothing: paused");
         assert!(!leaves(3, None), "uninstalled");

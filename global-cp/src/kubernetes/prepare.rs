@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn every_pod_is_in_the_list_once() {
+    fn member_list_has_each_pod_once() {
         assert_eq!(known(&pod(1), (1, 2), 3, None, &[]), addresses(&[(1, 0), (2, 1), (3, 2)]));
         assert_eq!(known(&pod(1), (1, 4), 3, None, &[]), addresses(&[(1, 0), (4, 1), (3, 2)]));
         let members: Vec<Member> = addresses(&[(1, 0), (2, 1), (3, 2)])
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_gets_the_common_settings_and_its_own() {
+    fn node_config_merges_common_and_per_pod_settings() {
         let dir = tempfile::tempdir().unwrap();
         let place = PodIdentity {
             run_dir: dir.path().to_owned(),
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_cannot_be_written_is_named() {
+    fn unwritable_volume_error_suggests_the_chart_value() {
         let dir = tempfile::tempdir().unwrap();
         check_volume(dir.path()).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_of_one_former_node_is_kept() {
+    fn only_the_latest_former_data_folder_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let place = PodIdentity {
             volume: dir.path().to_owned(),

@@ -82,7 +82,7 @@ fn of_zone(list: &Value) -> &Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_incident_is_one_message_over_a_change_of_leader_and_beside_a_receiver_that_hangs() {
+async fn incident_notifies_once_despite_leader_change_and_hung_receiver() {
     init();
     let mut cluster = Cluster::prepare(3);
     let (chat, pager, address) = (Webhook::start().await, Webhook::start().await, format!("{}:9093", cluster.ip(1)));
@@ -156,7 +156,7 @@ async fn an_incident_is_one_message_over_a_change_of_leader_and_beside_a_receive
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_receiver_only_an_acknowledgement_is_stored_and_it_outlives_a_restart() {
+async fn acknowledgement_is_stored_without_a_receiver_and_survives_restart() {
     init();
     let mut cluster = Cluster::prepare(1);
     configure(&cluster, &json!({}));
@@ -195,7 +195,7 @@ fn expiring_trust(mesh: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expiring_ca_reaches_the_team_of_its_mesh_and_a_silenced_zone_reaches_nobody() {
+async fn expiring_ca_reaches_the_team_of_its_mesh_and_a_silenced_zone_reaches_nobody() {
     init();
     let mut cluster = Cluster::prepare(1);
     let (all, team) = (Webhook::start().await, Webhook::start().await);
@@ -292,7 +292,7 @@ async fn retry_after_is_obeyed_and_a_refused_message_holds_up_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_ends_the_alerts_that_its_backup_lacks_and_uses_no_id_again() {
+async fn restore_resolves_alerts_missing_from_the_backup_and_reuses_no_id() {
     init();
     let mut cluster = Cluster::prepare(1);
     let (pager, address) = (Webhook::start().await, format!("{}:9093", cluster.ip(1)));
@@ -346,7 +346,7 @@ async fn a_restore_ends_the_alerts_that_its_backup_lacks_and_uses_no_id_again() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_works_beside_unreadable_records_and_reports_them() {
+async fn node_works_beside_unreadable_records_and_reports_them() {
     init();
     let mut cluster = Cluster::prepare(1);
     cluster.start_all().await;

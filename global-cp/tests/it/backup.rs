@@ -104,7 +104,7 @@ async fn held_in(zone: &Zone, cluster: &Cluster, lost: &str, before: ursa_state:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() {
+async fn online_backup_restores_into_a_new_control_plane() {
     init();
     let mut cluster = Cluster::prepare(1);
     cluster.start(1);
@@ -279,7 +279,7 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_three_goes_on_when_the_others_are_lost() {
+async fn last_node_of_three_can_be_recovered_alone() {
     init();
     let mut cluster = Cluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));

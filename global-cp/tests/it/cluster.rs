@@ -72,7 +72,7 @@ async fn leader(cluster: &Cluster, n: u8) -> u8 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_processes_are_one_control_plane() {
+async fn three_nodes_act_as_one_control_plane() {
     init();
     let mut cluster = Cluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));
@@ -188,7 +188,7 @@ async fn three_processes_are_one_control_plane() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_does_not_belong_is_kept_out_and_the_others_go_on() {
+async fn foreign_or_wiped_node_is_rejected_while_the_cluster_continues() {
     init();
     let mut cluster = Cluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));
@@ -240,7 +240,7 @@ async fn who_does_not_belong_is_kept_out_and_the_others_go_on() {
 }
 
 #[test]
-fn a_configuration_that_cannot_work_is_refused_whole() {
+fn invalid_cluster_config_fails_startup() {
     let cluster = Cluster::prepare(3);
     let config = cluster.path("node1.yaml");
     let good = std::fs::read_to_string(&config).unwrap();

@@ -182,7 +182,7 @@ async fn no_secret_is_readable_on_the_disk_and_a_rotation_leaves_no_old_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_in_the_clear_is_encrypted_and_the_key_can_be_kept_elsewhere() {
+async fn plaintext_store_gets_encrypted_with_an_external_key() {
     init();
     let mut cluster = Cluster::prepare(1);
     let mut scanner = Scanner::default();

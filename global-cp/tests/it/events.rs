@@ -23,7 +23,7 @@ async fn reasons(cluster: &Cluster, n: u8, query: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_global_tells_what_happened_also_after_a_restart() {
+async fn events_survive_a_restart_without_duplicates() {
     init();
     let mut cluster = Cluster::prepare(1);
     cluster.start(1);
@@ -70,7 +70,7 @@ async fn a_global_tells_what_happened_also_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_is_left_alone_tells_that_it_has_lost_the_leader() {
+async fn isolated_follower_reports_the_lost_leader() {
     init();
     let mut cluster = Cluster::prepare(3);
     let alone = cluster.start_all().await % 3 + 1;
@@ -88,7 +88,7 @@ async fn a_follower_that_is_left_alone_tells_that_it_has_lost_the_leader() {
 }
 
 #[test]
-fn the_documentation_has_every_reason_with_its_type() {
+fn documentation_has_every_reason_with_its_type() {
     let page = include_str!("../../../docs/reference/events.md");
     for reason in Reason::ALL {
         let name = format!("`{}`", reason.name());

@@ -37,7 +37,7 @@ async fn client(cluster: &Cluster, node: u8, name: &str, stop: &AtomicBool) -> V
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_client_of_another_node_hears_of_the_loss_of_the_leader() {
+async fn leader_loss_causes_no_errors_for_clients_of_other_nodes() {
     init();
     let mut cluster = Cluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));

@@ -27,7 +27,7 @@ async fn are_there(cluster: &Cluster, names: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_file_system_costs_nothing_but_writes_until_there_is_room() {
+async fn full_disk_blocks_only_writes_until_space_is_freed() {
     init();
     let mut cluster = Cluster::prepare(1);
     if !cluster.start_on_small_disk(1, SIZE) {

@@ -36,7 +36,7 @@ async fn oldest(cluster: &Cluster, n: u8) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_processes_have_one_past() {
+async fn history_is_the_same_on_all_three_nodes() {
     init();
     let mut cluster = Cluster::prepare(3);
     for n in 1..=3 {

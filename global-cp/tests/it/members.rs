@@ -60,7 +60,7 @@ async fn members_are(cluster: &Cluster, n: u8, ids: &[u64]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_node_is_replaced_and_stays_out() {
+async fn dead_node_is_replaced_and_stays_out() {
     init();
     let mut cluster = Cluster::prepare(4);
     let (token_file, address) = (cluster.path("token"), format!("{}:5683", cluster.ip(4)));
@@ -149,7 +149,7 @@ async fn a_dead_node_is_replaced_and_stays_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_grows_into_three_and_the_empty_ones_wait_for_it() {
+async fn single_node_grows_into_a_cluster_of_three() {
     init();
     let mut cluster = Cluster::prepare(3);
     let several = std::fs::read_to_string(cluster.path("node1.yaml")).unwrap();
@@ -196,7 +196,7 @@ async fn one_node_grows_into_three_and_the_empty_ones_wait_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_gets_an_id_and_is_ready_once_it_has_a_vote() {
+async fn node_gets_an_id_and_is_ready_once_it_has_a_vote() {
     init();
     let mut cluster = Cluster::prepare(2);
     let (token_file, address) = (cluster.path("token"), format!("{}:5683", cluster.ip(2)));
@@ -221,7 +221,7 @@ async fn a_node_gets_an_id_and_is_ready_once_it_has_a_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_moves_to_another_address() {
+async fn node_moves_to_another_address() {
     init();
     let mut cluster = Cluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));

@@ -16,7 +16,7 @@ use ursa_proto::{
 use ursa_test_kit::wait;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_waits_for_the_others_ends_in_order_when_told_to() {
+async fn node_without_quorum_shuts_down_cleanly_on_sigterm() {
     init();
     let mut cluster = Cluster::prepare(3);
     cluster.start(1);
@@ -106,7 +106,7 @@ fn lacking(n: u8, seen: &Value, metrics: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_shows_all_and_says_what_is_configured_otherwise() {
+async fn every_node_shows_all_members_and_config_mismatches() {
     init();
     let mut cluster = Cluster::prepare(3);
     for n in 1..=3 {
@@ -191,7 +191,7 @@ async fn addresses(cluster: &Cluster, n: u8) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
+async fn pending_deletions_can_be_listed_kept_and_confirmed_at_any_node() {
     init();
     let mut cluster = Cluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));

@@ -38,7 +38,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn a_cluster_is_made_and_nothing_is_overwritten() {
+fn pki_commands_create_certificates_and_overwrite_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (ca, one) = (dir.path().join("ca"), dir.path().join("one"));
     let (ca_arg, one_arg) = (ca.to_str().unwrap(), one.to_str().unwrap());
@@ -76,7 +76,7 @@ fn a_cluster_is_made_and_nothing_is_overwritten() {
 }
 
 #[test]
-fn misuse_is_explained() {
+fn invalid_pki_arguments_are_explained() {
     let dir = tempfile::tempdir().unwrap();
     let (ca, out) = (dir.path().join("ca"), dir.path().join("out"));
     let (ca, out_arg) = (ca.to_str().unwrap(), out.to_str().unwrap());

@@ -6,7 +6,7 @@ use ursa_test_kit::wait;
 use crate::nodes::{Cluster, init, zone::Zone};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_asks_the_zone_that_is_connected_to_one() {
+async fn zone_query_works_from_any_node() {
     init();
     let mut cluster = Cluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_disconnected_proxies_that_the_change_may_affect_leave_it_unknown() {
+    fn only_possibly_affected_offline_proxies_make_the_result_unknown() {
         let offline = json!({"count": 1, "names": ["web-1"]});
         for (unreached, summary, is_good) in [
             (json!({"east": offline}), "1 of 2", false),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_disconnects_while_it_is_late_is_still_waited_for() {
+    fn peer_that_disconnects_while_it_is_late_is_still_waited_for() {
         let read = |answer: Value| serde_json::from_value::<InEffect>(answer).unwrap();
         let lagging = json!([{"name": "web-1", "cause": "noAnswer", "seconds": 2}]);
         let late = read(json!({"affected": 1, "zones": [{"zone": "east", "lagging": lagging, "laggingCount": 1}]}));

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_stays_one_part_of_a_path() {
+    fn path_segments_are_percent_encoded() {
         assert_eq!(part("a/../b c?ö"), "a%2F..%2Fb%20c%3F%C3%B6");
         let (_, path, _) = Change::ConfirmDeletions("a/b".to_owned(), Some("c&d".to_owned())).request();
         assert_eq!(path, "/held-removals/a%2Fb/confirm?kind=c%26d");

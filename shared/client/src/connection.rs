@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_is_used_again_and_grpc_is_recognised() {
+    async fn connection_is_reused_and_a_grpc_port_is_detected() {
         let folder = tempfile::tempdir().unwrap();
         let server = ServerTls::load_or_create(folder.path(), &["127.0.0.1".to_owned()]).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_that_cannot_balance_through_a_relay_is_named() {
+    fn zone_that_cannot_balance_through_a_relay_is_named() {
         let mut mesh = Mesh::new();
         mesh.store(Kind::Mesh, "default", Labels::new(), json!({}));
         mesh.store(Kind::Zone, "east", Labels::new(), json!({}));

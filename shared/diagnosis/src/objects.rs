@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_policy_fails_until_its_zone_reports_the_correction() {
+    fn invalid_policy_fails_the_check_until_its_zone_reports_a_fix() {
         let event = |reason, zone| (reason, zone, Subject::named(Kind::MeshTrafficPermission, "default", "shop/block"));
         let (invalid, corrected) = (event(Reason::ObjectInvalid, "east"), event(Reason::ObjectCorrected, "east"));
         assert_eq!(verdicts(None, &[invalid.clone(), invalid.clone()]), [Verdict::Failed]);

@@ -47,7 +47,7 @@ fn failures(evidence: &Evidence) -> Vec<String> {
 }
 
 #[test]
-fn a_service_is_offline_without_its_proxies_and_unknown_without_its_zone() {
+fn service_is_offline_without_its_proxies_and_unknown_without_its_zone() {
     let mesh = mesh();
     assert_eq!(
         (check::of(&evidence(&mesh)).verdict, state(&evidence(&mesh), "backend-west").0),
@@ -75,7 +75,7 @@ fn codes(mesh: &Mesh) -> Vec<String> {
 }
 
 #[test]
-fn a_lost_instance_a_lost_workload_and_a_cut_off_zone_are_one_finding_each() {
+fn lost_instance_a_lost_workload_and_a_cut_off_zone_are_one_finding_each() {
     let (mesh, networking) = (mesh(), json!({"address": "192.0.2.9"}));
     mesh.proxy("backend-2", labels("west", &[("kuma.io/workload", "backend")]), networking.clone());
     mesh.proxy("gate-1", labels("west", &[(LISTENER_ZONE_INGRESS, "enabled")]), networking);
@@ -90,14 +90,14 @@ fn a_lost_instance_a_lost_workload_and_a_cut_off_zone_are_one_finding_each() {
 }
 
 #[test]
-fn a_mesh_with_many_findings_hides_no_other() {
+fn many_findings_of_one_mesh_do_not_hide_another_meshs() {
     let finding = |mesh: &str| crate::Finding::new(Verdict::Failed, mesh, "").about(crate::Subject::mesh(mesh));
     let mut kept = check::Check::all("guards", [vec![finding("a"); 100], vec![finding("b")]].concat());
     assert!(kept.any(|one| one.finding.message == "b" && one.finding.code == "guards"));
 }
 
 #[test]
-fn a_failure_is_not_hidden_by_many_warnings() {
+fn failure_is_not_hidden_by_many_warnings() {
     let finding = |verdict, message| crate::Finding::new(verdict, message, "");
     let found = [
         vec![finding(Verdict::Warning, "early"); 100],
@@ -110,7 +110,7 @@ fn a_failure_is_not_hidden_by_many_warnings() {
 }
 
 #[test]
-fn the_words_about_a_lost_proxy_count_only_if_its_zone_sends_no_details() {
+fn lost_proxy_message_is_parsed_only_without_event_details() {
     use ursa_state::events::{Event, EventDetails, Reason, Report, Subject};
     let read = |report| {
         let lost = LostProxy::from(Event::new(1, 1, report));
@@ -130,7 +130,7 @@ fn the_words_about_a_lost_proxy_count_only_if_its_zone_sends_no_details() {
 }
 
 #[test]
-fn a_zone_that_has_lost_its_ingress_fails_also_after_the_dataplane_is_gone() {
+fn zone_that_has_lost_its_ingress_fails_also_after_the_dataplane_is_gone() {
     let mut mesh = mesh();
     let mut lost = evidence(&mesh);
     lost.lost.push(LostProxy {
@@ -155,7 +155,7 @@ fn a_zone_that_has_lost_its_ingress_fails_also_after_the_dataplane_is_gone() {
 }
 
 #[test]
-fn the_pod_of_a_job_that_has_ended_is_no_failure() {
+fn pod_of_a_job_that_has_ended_is_no_failure() {
     let mesh = mesh();
     let networking = json!({"address": "10.1.0.4", "inbound": [{"port": NO_SERVICE_PORT, "state": "NotReady"}]});
     mesh.proxy("job-1", labels("east", &[]), networking);
@@ -171,7 +171,7 @@ fn the_pod_of_a_job_that_has_ended_is_no_failure() {
 }
 
 #[test]
-fn an_ingress_that_is_replaced_is_no_failure_unless_it_takes_too_long_or_was_the_last() {
+fn ingress_that_is_replaced_is_no_failure_unless_it_takes_too_long_or_was_the_last() {
     for phase in ["starting", "draining", "draining.1f2e"] {
         let mesh = mesh();
         let ingress = |name, phase: &[(&str, &str)], state| {
@@ -191,7 +191,7 @@ fn an_ingress_that_is_replaced_is_no_failure_unless_it_takes_too_long_or_was_the
 }
 
 #[test]
-fn a_pod_that_is_replaced_is_no_failure_unless_it_takes_too_long() {
+fn pod_that_is_replaced_is_no_failure_unless_it_takes_too_long() {
     let networking = json!({"address": "10.1.0.4", "inbound": [{"port": 80, "state": "NotReady"}]});
     let failure = ["1 of 4 proxies are offline: web-1 in east"];
     for phase in ["starting", "terminating"] {
@@ -221,7 +221,7 @@ fn add_pod(mesh: &mut Mesh, zone: &str, name: &str) {
 }
 
 #[test]
-fn pods_are_judged_by_the_names_that_they_have_in_their_cluster() {
+fn pods_are_looked_up_by_their_kubernetes_names() {
     let mut mesh = mesh();
     add_pod(&mut mesh, "east", "kw-0");
     add_pod(&mut mesh, "west", "pay");
@@ -240,7 +240,7 @@ fn pods_are_judged_by_the_names_that_they_have_in_their_cluster() {
 }
 
 #[test]
-fn a_call_is_judged_by_the_rollout_that_has_reached_its_proxies() {
+fn why_uses_the_rollout_version_that_reached_the_proxies() {
     let mut mesh = mesh();
     let request = start::Request {
         mesh: "default".to_owned(),
@@ -277,7 +277,7 @@ fn a_call_is_judged_by_the_rollout_that_has_reached_its_proxies() {
 }
 
 #[test]
-fn a_large_mesh_is_told_of_destinations_on_demand_until_its_owner_chooses() {
+fn large_mesh_is_advised_to_use_on_demand_destinations() {
     let mut mesh = mesh();
     let advice = |mesh: &Mesh| {
         Vec::from_iter(

@@ -162,7 +162,7 @@ mod tests {
     use crate::why::tests::Mesh;
 
     #[test]
-    fn a_deleted_policy_counts_the_disconnected_proxies_that_it_selected() {
+    fn deleted_policy_counts_the_disconnected_proxies_that_it_selected() {
         let mut mesh = Mesh::new();
         let spec = json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": "backend"}}});
         mesh.store(Kind::MeshTrafficPermission, "gone", Labels::new(), spec);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stand_in_for_a_proxy_of_kuma_does_not_count() {
+    fn stand_in_for_a_kuma_proxy_is_not_counted_as_unreached() {
         let mesh = Mesh::new();
         let labels = [(ZONE, "west"), (ursa_model::labels::STAND_IN, "true")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         mesh.proxy("at-kuma", labels.into(), json!({"address": "192.0.2.9"}));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_proxy_counts_if_the_policy_can_have_selected_it() {
+    fn lost_proxy_counts_if_the_policy_can_have_selected_it() {
         let mut mesh = Mesh::new();
         let target = json!({"kind": "Dataplane", "labels": {WORKLOAD: "pay", "team": "a"}, "sectionName": "http"});
         mesh.store(Kind::MeshTLS, "strict", Labels::new(), json!({"targetRef": target}));

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn go_texts() {
+    fn go_durations_parse_and_format() {
         for (text, millis, shown) in [
             ("1h30m", 5_400_000, "1h30m0s"),
             ("15s", 15_000, "15s"),

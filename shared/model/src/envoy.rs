@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_keeps_its_cause_and_loses_the_configuration() {
+    fn envoy_error_keeps_its_cause_and_drops_the_config_dump() {
         let dump = "goo.gle/debugstr  \nheader {\n  value: \"Basic a\\n: Proto constraint validation failed b\"\n}\n";
         let cause = ": Proto constraint validation failed (StatPrefix: too short)\n";
         for (message, kept) in [
@@ -177,7 +177,7 @@ mod tests {
 
     /// This case occurs in practice: the routes of a gateway that authenticates users have an empty filter configuration like this one.
     #[test]
-    fn a_filter_that_is_switched_on_by_an_empty_configuration_is_shown() {
+    fn filter_with_an_empty_config_is_rendered_as_json() {
         let switch = decode("envoy.config.route.v3.FilterConfig", &[0x0a, 0]).unwrap();
         let mut filter = DynamicMessage::new(descriptor(HTTP_FILTER).unwrap());
         filter.set_field_by_name("typed_config", Field::Message(pack(&switch).unwrap()));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_read_with_what_is_packed_in_them() {
+    fn envoy_messages_parse_with_nested_any_fields() {
         let yaml =
             "name: a\ntyped_config:\n  '@type': type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer\n  maxRequestBytes: 5\n";
         let filter = from_yaml(HTTP_FILTER, yaml, true).unwrap();

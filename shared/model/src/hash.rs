@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn published_vectors() {
+    fn hashed_names_match_published_vectors() {
         for (mesh, name, extra, want) in [
             (
                 "default",
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_name_is_known_by_the_name_it_was_made_from() {
+    fn hashed_name_is_matched_to_its_original_name() {
         for extra in [&[][..], &["west"], &["west", "kuma-demo"]] {
             assert!(is_hashed_from(&hashed("default", "web-1", extra), "web-1"), "{extra:?}");
             assert!(!is_hashed_from(&hashed("default", "web-1", extra), "web"), "{extra:?}");

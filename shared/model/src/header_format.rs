@@ -485,13 +485,13 @@ mod tests {
 
     /// Escaping must take linear time, because a format string can be as long as an API request (2 MiB).
     #[test]
-    fn a_long_text_takes_no_longer_than_its_length_explains() {
+    fn escaping_takes_linear_time() {
         let text = "%R(".repeat(600_000);
         assert_eq!(escaped(&text).len(), 4 * 600_000);
     }
 
     #[test]
-    fn commands_stay_and_other_percent_signs_are_doubled() {
+    fn escaping_keeps_commands_and_doubles_other_percent_signs() {
         for (text, want) in [
             ("%PROTOCOL% 100%", "%PROTOCOL% 100%%"),
             ("%% %", "%% %%"),
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_formats_texts_or_mistakes() {
+    fn header_values_are_classified_as_format_text_or_invalid() {
         for value in [
             "",
             "plain",

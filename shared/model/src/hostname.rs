@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wildcard_stands_for_one_label_or_more() {
+    fn wildcard_stands_for_one_label_or_more() {
         assert_eq!(intersection("*.b.c", "x.a.b.c"), Some("x.a.b.c"));
         assert_eq!(intersection("*.b.c", "*.c"), Some("*.b.c"));
         assert_eq!(intersection(ANY, "*.c"), Some("*.c"));

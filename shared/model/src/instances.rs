@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hundred_ids_fit_into_valid_labels() {
+    fn instance_labels_hold_up_to_a_hundred_ids() {
         let ids: Vec<String> = (0..130).map(|n| format!("{n:03}")).collect();
         for count in [0, 2, 20, 21, 100, 130] {
             let labels: Labels = to_labels(&ids[..count]).collect();
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_leaves_out_the_instances_that_are_down_there_unless_all_are() {
+    fn port_leaves_out_the_instances_that_are_down_there_unless_all_are() {
         let ids: Vec<String> = (0..130).map(|n| format!("{n:03}")).collect();
         for (down, called) in [(0..0, 0..100), (0..1, 1..100), (1..130, 0..1), (99..100, 0..99), (0..100, 0..100)] {
             let label = down_label(80, (0..130).map(|n| down.contains(&n)));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_in_another_form_counts_as_absent() {
+    fn malformed_instance_label_counts_as_absent() {
         for value in ["ab", "n-1", "a.b", "ABC", "äb", &"abc".repeat(21)] {
             assert!(
                 from_labels(&Labels::from([(LABELS[0].to_owned(), value.to_owned())])).is_empty(),

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn every_value_comes_back_and_compares_as_its_tree() {
+    fn json_values_round_trip_and_compare_like_their_trees() {
         let leaves = [
             json!(0),
             json!(0.0),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_dereference_keeps_the_tree() {
+    fn parsed_tree_is_cached_only_on_deref() {
         #[derive(Deserialize)]
         struct Part<'a> {
             name: &'a str,
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_of_a_type_equals_its_tree_in_any_order_of_fields() {
+    fn serialized_struct_equals_its_tree_in_any_field_order() {
         #[derive(Serialize)]
         struct Unsorted {
             z: u8,

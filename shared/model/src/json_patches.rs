@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_patches_change_what_they_name() {
+    fn json_patch_operations_change_the_addressed_values() {
         let change = |patch: Value| {
             let mut document = json!({"a": {"b": [1, 2]}, "c/d": 3});
             let patch: JsonPatch = serde_json::from_value(patch).unwrap();

@@ -474,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_in_enum_order_and_names_are_unique() {
+    fn table_is_in_enum_order_and_names_are_unique() {
         for (i, kind) in ALL.iter().enumerate() {
             assert_eq!(*kind as usize, i);
             assert_eq!(kind.descriptor().kind, *kind);
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn directions_follow_kds_md_section_3() {
+    fn sync_directions_match_the_kds_protocol() {
         assert!(Kind::Mesh.descriptor().flags.global_to_zones() && !Kind::Mesh.descriptor().flags.zone_to_global());
         assert!(!Kind::MeshService.descriptor().flags.global_to_zones() && Kind::MeshService.descriptor().flags.requested_by_zone());
         assert!(Kind::MeshTrust.descriptor().flags.zone_to_global() && !Kind::MeshTrust.descriptor().flags.across_zones());

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grammar() {
+    fn kri_parses_into_its_parts_and_malformed_ones_fail() {
         let kri: Kri = "kri_msvc_default_west__backend_http".parse().unwrap();
         assert_eq!(
             (kri.zone.as_str(), kri.name.as_str(), kri.section.as_str()),

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_service_and_each_tag_gives_a_uri() {
+    fn each_service_and_tag_becomes_a_certificate_uri() {
         let value = encode([(SERVICE, "store_admin"), ("env", "dev"), (SERVICE, "store"), ("env", "dev")]);
         assert_eq!(services(&value).next(), Some("store"));
         assert_eq!(
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_value_names_no_service() {
+    fn invalid_value_names_no_service() {
         let long = format!("{SERVICE}={}", "a".repeat(MAX_BYTES));
         for value in [
             "",

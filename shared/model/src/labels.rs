@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_does_not_say_where_it_runs() {
+    fn proxy_cannot_set_foreign_zone_mesh_or_kubernetes_labels() {
         let found = |pairs: &[(&str, &str)]| {
             let given = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
             let mut found = Violations::default();

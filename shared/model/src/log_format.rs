@@ -78,13 +78,13 @@ mod tests {
 
     /// Parsing must take linear time, because an API request may contain a log format of up to 2 MiB.
     #[test]
-    fn a_long_text_takes_no_longer_than_its_length_explains() {
+    fn parsing_takes_linear_time() {
         assert_eq!(parts(&"%KUMA_MESH%".repeat(180_000)).len(), 360_001);
         assert_eq!(parts(&"%KUMA_MES".repeat(200_000)).len(), 1);
     }
 
     #[test]
-    fn kumas_commands_are_told_from_envoys() {
+    fn kuma_commands_are_distinguished_from_envoy_commands() {
         let text = "%KUMA_SOURCE_ADDRESS_WITHOUT_PORT%(%START_TIME%)%KUMA_MESH%%KUMA_ZONE%";
         let want = [
             Part::Text(""),

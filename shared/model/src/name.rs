@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
+    fn resource_and_zone_names_are_validated() {
         assert!(is_dns1035_label("east-1") && !is_dns1035_label("1east") && !is_dns1035_label("east-") && !is_dns1035_label(""));
         assert!(is_dns1123_subdomain("a.b-c.9") && !is_dns1123_subdomain("a..b") && !is_dns1123_subdomain("A"));
         assert_eq!(check_resource_name(""), Err(InvalidName::Empty));

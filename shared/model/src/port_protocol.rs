@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_gives_a_protocol_alone_or_before_a_dash() {
+    fn protocol_is_read_from_the_port_name_or_its_prefix() {
         let cases = [
             (Some("http"), "http http-metrics http-redis grpc-web grpc-web-admin"),
             (Some("http2"), "http2 http2-api"),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_annotates_each_service_only_with_its_own_ports() {
+    fn command_annotates_each_service_only_with_its_own_ports() {
         let ports = [("cart", 80, "http"), ("web", 80, "http"), ("queue", 7000, TCP)].map(|(service, port, protocol)| PortDeclaration {
             service: service.to_owned(),
             port,

@@ -470,13 +470,13 @@ mod tests {
 
     /// The check must take linear time, because an API request may contain a pattern of up to 2 MiB.
     #[test]
-    fn a_long_pattern_takes_no_longer_than_its_length_explains() {
+    fn pattern_check_takes_linear_time() {
         assert_eq!(check(&"[:a".repeat(600_000)), Err(Invalid::Bracket));
         assert_eq!(check(&"a{".repeat(900_000)), Err(Invalid::Size));
     }
 
     #[test]
-    fn what_re2_takes() {
+    fn valid_re2_patterns_are_accepted() {
         for good in [
             "",
             "/users/[0-9]+",
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn what_re2_refuses() {
+    fn invalid_re2_patterns_are_rejected_with_a_reason() {
         for (bad, why) in [
             ("*", Invalid::NothingToRepeat),
             ("a|*", Invalid::NothingToRepeat),

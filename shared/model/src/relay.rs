@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_survive_as_valid_labels() {
+    fn ingress_ids_round_trip_through_valid_labels() {
         let ids = [
             "spiffe://default.shop.mesh.local/ns/ursa-system/sa/ursa-zone-ingress",
             "spiffe://a/b_",
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn an_sni_names_its_zone() {
+    fn sni_names_its_zone() {
         for (sni, zone) in [
             ("sni.msvc.default.shop.web.http", Some("shop")),
             ("a1.sni.msvc.default.shop.team.web.80", Some("shop")),

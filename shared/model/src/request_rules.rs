@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permission_allows_less_and_denies_more() {
+    fn fallback_permission_allows_less_and_denies_more() {
         assert_eq!(of(json!({"allow": [{"spiffeID": id("a")}]})), Fallback::Unchanged);
         assert_eq!(of(json!({"allow": [{"spiffeID": id("a"), "method": "GET"}]})), Fallback::Withheld);
         let mixed = of(json!({
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn external_authorization_and_a_denial_for_all_callers_deny_everybody() {
+    fn fallback_for_external_auth_or_blanket_denial_denies_everybody() {
         for lists in [
             json!({"externalAuth": auth(), "allow": [{"spiffeID": id("a")}]}),
             json!({"deny": [{"method": "DELETE"}]}),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_with_external_authorization_leads_nowhere() {
+    fn fallback_route_with_external_auth_has_no_backends() {
         let rule = |filters: Value| json!({"matches": [{}], "default": {"filters": filters, "backendRefs": [auth()["backendRef"]]}});
         let rules = [rule(json!([{"type": "ExternalAuth", "externalAuth": auth()}])), rule(json!([]))];
         let spec = json!({"to": [{"targetRef": {"kind": "MeshGateway", "labels": {"a": "b"}}, "rules": rules}]});

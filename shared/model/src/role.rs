@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_decides_for_itself_and_about_its_services() {
+    fn policy_role_is_producer_consumer_or_workload_owner_by_target() {
         let service = |name: &str| json!({"targetRef": {"kind": "MeshService", "labels": {"kuma.io/display-name": name}}});
         let other = json!({"targetRef": {"kind": "MeshService", "labels": {"kuma.io/display-name": "a", "k8s.kuma.io/namespace": "bank"}}});
         let mesh = json!({"targetRef": {"kind": "Mesh"}});

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_description_has_the_comments_of_the_field_and_of_its_values() {
+    fn description_has_the_comments_of_the_field_and_of_its_values() {
         let schema = Kind::MeshTrafficPermission.schema();
         let entry = schema
             .pointer("/properties/rules/items/properties/default/properties/allow/items")
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_has_every_field_with_its_type() {
+    fn schema_has_every_field_with_its_type() {
         let timeout = Kind::MeshTimeout.schema();
         let at = |schema: &Value, path: &str| schema.pointer(path).cloned().unwrap_or_default();
         let conf = "/properties/to/items/properties/default/properties";

@@ -189,7 +189,7 @@ mod tests {
     use crate::name::is_dns1035_label;
 
     #[test]
-    fn groups_have_distinct_names_that_fit_an_sni() {
+    fn multi_zone_service_names_are_distinct_dns_labels() {
         let long = "a".repeat(45);
         let groups = [("a-b", "c"), ("a", "b-c"), (&long, "one"), (&long, "two")];
         let names = groups.map(|(name, namespace)| Group { name, namespace }.resource_name());
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_value_is_reported() {
+    fn invalid_value_is_reported() {
         let of = |key: &str, value: &str| problems(&[(key.to_owned(), value.to_owned())].into()).len();
         for (key, good, bad) in [
             (MULTI_ZONE, "true", "yes"),

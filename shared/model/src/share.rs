@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn every_proxy_is_on_one_side_and_stays_in_a_growing_share() {
+    fn share_partitions_proxies_and_is_stable_as_it_grows() {
         let mut inside = 0;
         for name in (0..1000).map(|n| format!("web-{n}")) {
             let (in_zone, at_global) = (dataplane(&name, &name), dataplane(&format!("{name}-suffix"), &name));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_label_is_read_as_it_is_written() {
+    fn share_label_round_trips() {
         for share in [Share::In(1), Share::Out(99)] {
             assert_eq!(share.to_string().parse(), Ok(share));
         }

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_and_labels() {
+    fn template_renders_variables_and_labels() {
         let value = |name: &str| (name == "Mesh").then(|| "default".to_owned());
         let label = |key: &str| (key == "team").then(|| "pay".to_owned());
         assert_eq!(
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_typing_error_is_told_with_what_was_probably_meant() {
+    fn misspelt_variable_gets_a_suggestion() {
         let sample = |template: &str| sample(template, &["Workload", "Zone"]);
         assert_eq!(sample("/{{ .Workload }}/{{ label \"x\" }}").unwrap(), "/a/a");
         assert!(sample("/{{ .Worklaod }}").unwrap_err().ends_with("did you mean {{ .Workload }}?"));

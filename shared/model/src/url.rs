@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_of_https_servers_are_read() {
+    fn only_valid_https_urls_parse() {
         let read = |text| HttpsUrl::parse(text).map(|url| format!("{}{}", url.authority(), url.path));
         assert_eq!(read("https://A.test:443").as_deref(), Some("a.test/"));
         assert_eq!(read("https://[::1]:8443/a?b").as_deref(), Some("[::1]:8443/a?b"));

@@ -165,7 +165,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_json_kind_travels_as_raw_json_without_type_url() {
+    fn json_kind_travels_as_raw_json_without_type_url() {
         let labels = Labels::from([("kuma.io/origin".into(), "zone".into())]);
         let spec = json!({"address": "127.0.2.2", "port": 10001});
         let bytes = encode(Kind::MeshZoneAddress, "default", "z", &labels, &spec, None).unwrap();
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_protobuf_kind_goes_through_the_json_mapping() {
+    fn protobuf_kind_goes_through_the_json_mapping() {
         let spec = json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 8080, "state": "NotReady", "name": "http"}]}});
         let bytes = encode(Kind::Dataplane, "default", "dp-1", &Labels::new(), &spec, None).unwrap();
         let back = decode(Kind::Dataplane, RESOURCE_TYPE_URL, &bytes).unwrap();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_mesh_is_an_empty_message() {
+    fn empty_mesh_is_an_empty_message() {
         let bytes = encode(Kind::Mesh, "", "default", &Labels::new(), &json!({}), None).unwrap();
         let any = KumaResource::decode(bytes.as_ref()).unwrap().spec.unwrap();
         assert_eq!(

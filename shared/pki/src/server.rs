@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_certificate_of_the_key_comes_first_whatever_the_file_looks_like() {
+    fn leaf_certificate_comes_first_in_any_pem_order() {
         let (own, key) = made(&["shop.test"], IsCa::NoCa, &KeyPair::generate().unwrap());
         let (above, _) = made(&[], IsCa::Ca(BasicConstraints::Unconstrained), &KeyPair::generate().unwrap());
         let clean = ServerCertificate::parse(format!("{own}{above}{key}").as_bytes()).unwrap();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_certificate_of_the_key_is_served() {
+    fn latest_certificate_of_the_key_is_served() {
         let key = KeyPair::generate().unwrap();
         let until = |year| {
             let mut params = CertificateParams::new(["Shop.test".to_owned()]).unwrap();
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn other_formats_and_must_staple_are_named() {
+    fn unsupported_formats_and_must_staple_are_rejected_by_name() {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(["shop.test".to_owned()]).unwrap();
         let staple = rcgen::CustomExtension::from_oid_content(&[1, 3, 6, 1, 5, 5, 7, 1, 24], vec![0x30, 3, 2, 1, 5]);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_served_is_refused_with_the_reason() {
+    fn unusable_server_certificate_is_rejected_with_a_reason() {
         let (own, _) = made(&["shop.test"], IsCa::NoCa, &KeyPair::generate().unwrap());
         let (ca, ca_key) = made(&[], IsCa::Ca(BasicConstraints::Unconstrained), &KeyPair::generate().unwrap());
         let edwards = made(&["shop.test"], IsCa::NoCa, &KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap());

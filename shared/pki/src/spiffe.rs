@@ -210,7 +210,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_id_is_taken_apart() {
+    fn spiffe_id_parses_into_trust_domain_and_path() {
         let id: SpiffeId = "spiffe://default.east.mesh.local/workload/frontend".parse().unwrap();
         assert_eq!(id.trust_domain().as_str(), "default.east.mesh.local");
         assert_eq!(id.path(), "/workload/frontend");
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_id_is_refused_with_its_reason() {
+    fn invalid_spiffe_id_is_rejected_with_a_reason() {
         let cases = [
             ("", Error::Scheme),
             ("http://a/b", Error::Scheme),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_text_in_json() {
+    fn spiffe_id_serializes_as_a_json_string() {
         let id: SpiffeId = "spiffe://a/B.c-d_9".parse().unwrap();
         let json = serde_json::to_string(&id).unwrap();
         assert_eq!(json, "\"spiffe://a/B.c-d_9\"");
@@ -269,7 +269,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parsing_never_panics_and_keeps_the_text(text in "(spiffe://)?[a-z/.%A-Z?]{0,40}") {
+        fn spiffe_id_parsing_never_panics_and_round_trips(text in "(spiffe://)?[a-z/.%A-Z?]{0,40}") {
             if let Ok(id) = text.parse::<SpiffeId>() {
                 prop_assert_eq!(id.as_str(), &text);
                 prop_assert_eq!(SpiffeId::new(&id.trust_domain(), id.path()), Ok(id));

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn text_around_sections_is_allowed_and_broken_ones_are_not() {
+    fn pem_allows_surrounding_text_and_rejects_broken_sections() {
         let text = format!("a comment\n{}\nanother\n{}", encode("A", b"1"), encode("B", b"2"));
         assert_eq!(labels(text.as_bytes()), ["A", "B"]);
         assert_eq!(sections(b"").unwrap(), []);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_have_for_pem_is_read_as_it() {
+    fn pem_parses_in_common_text_encodings() {
         let text = format!("{}{}", encode("A", &[7; 100]), encode("B", b"2"));
         let utf16 = |mark: [u8; 2], bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
             let units = text.replace('\n', "\r\n").encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_never_quotes_a_key() {
+    fn error_never_quotes_a_key() {
         let key = encode("PRIVATE KEY", &[1; 90]);
         let (first, rest) = key.split_at(key.len() / 2);
         for damaged in [format!("{first}\n\n{rest}"), format!("{first}!{rest}"), first.to_owned()] {

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bundle_is_read_without_repetition() {
+    fn bundle_parsing_drops_duplicate_certificates() {
         let (a, b) = (ca("a").cert_pem, ca("b").cert_pem);
         let bundle = Bundle::parse(&format!("# first\n{a}\n{b}{a}")).unwrap();
         assert_eq!(bundle.certificates().len(), 2);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_bundle_is_refused() {
+    fn invalid_trust_bundle_is_rejected() {
         let made = ca("a");
         assert_eq!(Bundle::parse(""), Err(Error::Empty));
         assert_eq!(Bundle::parse("just words"), Err(Error::Empty));

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_has_the_token_of_the_store() {
+    fn admin_token_file_mirrors_the_stored_token() {
         let folder = tempfile::tempdir().unwrap();
         let mut file = TokenFile::in_folder(folder.path());
         let mut state = State::default();

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_waits_for_the_node_that_is_older_or_silent() {
+    fn new_feature_is_rejected_while_a_node_is_older_or_unresponsive() {
         let guards = above(1, Role::Zone).next().unwrap();
         assert_eq!(refused_by_node(&[(2, Some(2)), (3, Some(2))], guards), None);
         assert_eq!(
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_raises_the_level_of_the_control_plane_that_obeys_it() {
+    fn label_raises_the_feature_level_where_it_is_enforced() {
         for (kind, mesh, label, value, levels) in [
             (Kind::Secret, "m", "ursa.io/zones", "east", [3, 1]),
             (Kind::Secret, "m", "ursa.io/zones", "*", [1, 1]),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_that_an_older_release_cannot_read_raises_the_level() {
+    fn role_that_an_older_release_cannot_read_raises_the_level() {
         for (access, level) in [("CREATE", 1), ("TAP", 2)] {
             let put = Put {
                 key: ursa_model::ResourceKey::new(Kind::AccessRole, "", "team").unwrap(),

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_certificate_that_is_put_in_the_place_of_the_old_one_is_taken_up() {
+    async fn replaced_certificate_files_are_reloaded() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name);
         let write = |text: &str| ["ca", "cert", "key"].map(|name| std::fs::write(file(name), format!("{text} {name}")).unwrap());
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_is_unready_before_its_watch_runs() {
+    async fn node_is_unready_before_the_readiness_task_first_runs() {
         let dir = tempfile::tempdir().unwrap();
         let config = ursa_store::StoreConfig::new(dir.path(), 1);
         let store = Store::open(config, Arc::new(ursa_store::disk::RealDisk), &Tasks::new())
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_token_may_be_gone_only_once_it_was_used() {
+    fn join_token_file_may_be_missing_only_after_joining() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("token");
         let cluster = Cluster {

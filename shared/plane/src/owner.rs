@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_stays_with_its_control_plane() {
+    fn data_folder_of_another_control_plane_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let alpha = zone("alpha");
@@ -159,7 +159,7 @@ mod tests {
 
     /// Older versions did not write `control-plane.json`. In that case, the stored resources determine the owner of the folder.
     #[test]
-    fn without_a_note_what_is_stored_says_whose_it_is() {
+    fn owner_is_inferred_without_control_plane_json() {
         let (of_alpha, of_global) = (
             stored(labels::Site::Zone("alpha"), &["alpha"]),
             stored(labels::Site::Global, &["alpha"]),

@@ -400,7 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zone_waits_for_room_that_nobody_has_and_goes_to_a_node_that_has_it() {
+    fn store_full_makes_a_zone_wait_and_disk_full_switches_node() {
         let full = Error::Full {
             bytes: 9,
             growth: 2,

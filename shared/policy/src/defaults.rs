@@ -76,7 +76,7 @@ mod tests {
     use crate::testing::{MESH, matched, policy as one, west};
 
     #[test]
-    fn each_is_valid_and_canonical() {
+    fn initial_policies_are_valid_and_canonical() {
         let made = initial_policies("default", &[]);
         let names: Vec<&str> = made.iter().map(|(_, name, _)| name.as_str()).collect();
         assert_eq!(
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_users_retry_conditions_win_over_the_default_whatever_the_name() {
+    fn users_retry_conditions_win_over_the_default_whatever_the_name() {
         let own = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"retryOn": ["5xx"]}}}]});
         let merged = |name: Option<&str>| {
             let defaults = initial_policies(MESH, &[]).into_iter();
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_users_policy_wins_over_the_initial_ones_whatever_its_name_and_origin() {
+    fn users_policy_wins_over_the_initial_ones_whatever_its_name_and_origin() {
         let conf = json!({"http": {"streamIdleTimeout": "1s"}});
         let own = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
         let own_rules = json!({"rules": [{"default": conf}]});
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_can_be_skipped() {
+    fn initial_policies_can_be_skipped_by_kind() {
         assert!(initial_policies("m", &["*".into()]).is_empty());
         let made = initial_policies("m", &["MeshTimeout".into(), "Other".into()]);
         assert_eq!(

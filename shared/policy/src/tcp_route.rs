@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_follow_a_route_for_requests_if_there_is_one() {
+    fn http_route_overrides_tcp_route_on_http_ports() {
         let mut all = policies(
             Kind::MeshTCPRoute,
             [("a", route("backend", json!([to("redis", "west", "tcp", 1)])))],

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_read_once_as_its_kinds_type_and_again_as_any_other() {
+    fn conf_is_cached_only_for_the_first_requested_type() {
         let (typed, conf) = (ParsedConfCache::default(), json!({"a": 1}));
         let first: Option<std::collections::BTreeMap<String, u32>> = typed.get(|| read(&conf));
         assert_eq!(first.unwrap()["a"], 1);

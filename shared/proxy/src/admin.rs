@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_the_same_wherever_the_text_is_cut() {
+    fn lines_are_reassembled_from_any_chunk_boundary() {
         let text = "a: 1\n\ngrün: 2\n".as_bytes();
         for at in 0..=text.len() {
             let (mut lines, mut found) = (Lines::default(), Vec::new());
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn only_listeners_with_traffic_count() {
+    fn connection_count_covers_only_traffic_listeners() {
         let body = br#"{"stats":[
             {"name":"listener.127.0.9.1_8080.downstream_cx_active","value":2},
             {"name":"listener.127.0.9.1_8080.downstream_cx_total","value":70},
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_there_is_a_clear_error() {
+    async fn missing_admin_socket_error_names_the_path() {
         let admin = Admin::new(AdminAddress::Unix("/nonexistent/a.sock".into()));
         let error = admin.ready().await.unwrap_err();
         assert!(error.to_string().contains("/nonexistent/a.sock"), "{error}");

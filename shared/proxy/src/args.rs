@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_given_stays_as_it_was() {
+    fn empty_flags_keep_the_defaults() {
         let config = config(&["--ca-cert-file=", "--cp-address="]);
         assert_eq!(config.control_plane.addresses, ["https://localhost:5678"]);
         assert_eq!((config.control_plane.ca_cert_file, config.token.is_some()), (None, false));
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_without_effect_are_found() {
+    fn unknown_kuma_variables_are_reported() {
         let set = ["KUMA_DNS_PROXY_PORT", "KUMA_CONTROL_PLANE_URL", "HOME"].map(OsString::from);
         assert_eq!(unknown_kuma_variables(&Cli::command(), set.into_iter()), ["KUMA_DNS_PROXY_PORT"]);
     }

@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_kumas() {
+    fn defaults_match_kumas() {
         let config = ProxyConfig::default();
         assert_eq!(problems(&config), "");
         assert_eq!(config.control_plane.addresses, ["https://localhost:5678"]);
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_and_missing_ones_named() {
+    fn ca_and_token_files_are_loaded_and_missing_ones_reported() {
         let dir = tempfile::tempdir().unwrap();
         let (ca, token) = (dir.path().join("ca.crt"), dir.path().join("token"));
         let mut config = ProxyConfig::default();

@@ -366,7 +366,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
     }
 
     #[test]
-    fn a_line_in_an_unknown_form_is_an_error_that_quotes_it() {
+    fn line_in_an_unknown_form_is_an_error_that_quotes_it() {
         for line in [r#"{"stats":[]}"#, "cluster.kri_a.upstream_cx_total: many", "  totals=1..2=3"] {
             let text = format!("cluster.kri_a.upstream_cx_connect_ms:\n{line}\n");
             let error = try_parse(&text).unwrap_err().to_string();
@@ -386,7 +386,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
     }
 
     #[test]
-    fn a_tcp_connection_counts_once_however_often_envoy_tries() {
+    fn tcp_connection_counts_once_however_often_envoy_tries() {
         let reading = |tries: u64, failed_tries: u64, given_up: u64| {
             let outcome = "ursa_calls.tcp.call.UF,URX tcp_initializion_failure:0 kri_a kri_a.answer.silent";
             let text = format!(
@@ -410,7 +410,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
     }
 
     #[test]
-    fn the_tries_of_a_first_connection_are_no_calls_of_their_own() {
+    fn connect_retries_are_not_counted_as_calls() {
         let reading = |tries: u64, failed: u64, outcome: &str| {
             let counters = [("total", tries), ("destroy", failed), ("connect_fail", failed)];
             let counters = counters.map(|(name, value)| format!("cluster.kri_a.upstream_cx_{name}: {value}\n"));
@@ -424,7 +424,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
     }
 
     #[test]
-    fn an_attempt_at_a_second_address_is_no_open_connection() {
+    fn happy_eyeballs_attempt_does_not_count_as_an_open_connection() {
         let reading = |total: u64, closed: u64| {
             let mut reading = Reading::default();
             reading.line(&format!("cluster.kri_a.upstream_cx_total: {total}"));
@@ -440,7 +440,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
     }
 
     #[test]
-    fn a_request_to_the_outside_also_counts_for_its_host() {
+    fn request_to_the_outside_also_counts_for_its_host() {
         let host = "meshpassthrough_http_api.example.com_80";
         let totals = parse(&format!("ursa_calls.http.call.-  500 {host} passthrough: 3"));
         let failed = totals
@@ -451,7 +451,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
     }
 
     #[test]
-    fn a_request_that_a_filter_or_a_route_answers_is_intercepted() {
+    fn locally_answered_requests_count_as_intercepted() {
         let mut reading = Reading::default();
         for counter in ["downstream_rq_total: 100", "rq_direct_response: 2", "rq_total: 70"] {
             reading.line(&format!("http.self_inbound_dp_80.{counter}"));
@@ -460,7 +460,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
     }
 
     #[test]
-    fn an_envoy_without_calls_has_no_clusters() {
+    fn envoy_without_calls_has_no_clusters() {
         assert!(parse("").is_empty());
         assert!(parse("cluster.kri_a.upstream_rq_time: No recorded values").is_empty());
     }

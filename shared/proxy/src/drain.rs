@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_when_nobody_came_for_the_quiet_period() {
+    fn drain_ends_after_a_quiet_period_without_connections() {
         let mut watch = DrainWatch::new(LIMIT, QUIET);
         assert_eq!(watch.observe(at(0), connections(1, 9)), Verdict::Wait);
         assert_eq!(watch.observe(at(100), connections(0, 9)), Verdict::Wait);
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_between_two_samples_starts_the_quiet_period_anew() {
+    fn connection_between_two_samples_restarts_the_quiet_period() {
         let mut watch = DrainWatch::new(LIMIT, QUIET);
         assert_eq!(watch.observe(at(0), connections(0, 9)), Verdict::Wait);
         assert_eq!(watch.observe(at(1900), connections(0, 10)), Verdict::Wait);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envoy_that_does_not_answer_is_not_quiet() {
+    fn envoy_that_does_not_answer_is_not_quiet() {
         let mut watch = DrainWatch::new(LIMIT, QUIET);
         assert_eq!(watch.observe(at(0), connections(0, 9)), Verdict::Wait);
         assert_eq!(watch.observe(at(2500), None), Verdict::Wait);
@@ -98,7 +98,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_never_ends_early_and_never_late(
+        fn drain_ends_neither_early_nor_after_its_limit(
             steps in proptest::collection::vec((1_u64..3000, proptest::option::of((0_u64..3, 0_u64..2))), 1..200),
         ) {
             let mut watch = DrainWatch::new(LIMIT, QUIET);

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_of_all_groups_around_a_process_hold() {
+    fn memory_limits_of_all_parent_cgroups_apply() {
         let text = |groups: &str| {
             limit_files(groups, MEMORY)
                 .iter()

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_token_is_taken_up_and_a_damaged_file_is_not() {
+    fn token_reload_takes_a_new_token_and_ignores_a_damaged_file() {
         let dir = tempfile::tempdir().unwrap();
         let (file, secret) = (dir.path().join("token"), dir.path().join(FILE));
         let token = Token::new(Some(Secret::new("a.b.c".into())));

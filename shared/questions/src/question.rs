@@ -414,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn envoy_is_asked_for_nothing_but_what_is_meant() {
+    fn question_maps_only_to_its_intended_envoy_admin_request() {
         let path = |question: Question| question.to_envoy().map(|request| format!("{} {}", request.method, request.path));
         let stats = |json, used_only| path(Question::Stats { json, used_only }).unwrap();
         assert_eq!(stats(false, false), "GET /stats");
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn control_planes_tell_each_other_questions_as_json() {
+    fn questions_round_trip_as_json() {
         for (question, json) in [
             (
                 Question::ConfigDump { include_endpoints: true },

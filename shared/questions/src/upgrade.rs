@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_workload_keeps_its_unit_when_its_pods_are_replaced() {
+    fn upgrade_unit_is_stable_when_pods_are_replaced() {
         let of = |name: &str, label: &str, hash: &str| unit_of_pod("shop", name, &Labels::from([(label.to_owned(), hash.to_owned())]));
         assert_eq!(of("web-api-5d9f8c7b6-x2k4q", "pod-template-hash", "5d9f8c7b6"), "shop/web-api");
         assert_eq!(of("db-11", "controller-revision-hash", "db-5d9f8"), "shop/db");
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_reads_each_order_as_it_was_written() {
+    fn upgrade_orders_round_trip_as_text() {
         for order in [Order::Look, Order::Upgrade(7), Order::GoBack(u64::MAX)] {
             assert_eq!(order.to_string().parse(), Ok(order));
         }

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_taken_for_its_host_and_port() {
+    fn url_is_reduced_to_host_and_port() {
         for (text, meant) in [
             ("cp.example.com:5682", "cp.example.com:5682"),
             ("https://cp.example.com:5682", "cp.example.com:5682"),
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_an_address_is_said() {
+    fn invalid_address_error_gives_the_reason() {
         for (text, wanted) in [
             ("", NotAddress::Form),
             ("a", NotAddress::Form),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_that_was_meant_is_named_with_its_port() {
+    fn wrong_port_error_names_the_expected_server_and_port() {
         assert_eq!(
             Server::ZoneSync.is_not_at("global:5682"),
             "global:5682 is not the zone sync port of a global control plane; by default that is 5685"

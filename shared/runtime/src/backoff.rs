@@ -72,7 +72,7 @@ mod tests {
     use tokio::time::Instant;
 
     #[test]
-    fn it_doubles_up_to_the_cap() {
+    fn delay_doubles_up_to_the_cap() {
         let (base, cap) = (Duration::from_millis(100), Duration::from_secs(2));
         let delays: Vec<u128> = (0..7).map(|n| delay(base, cap, n, 1.0).as_millis()).collect();
         assert_eq!(delays, [100, 200, 400, 800, 1600, 2000, 2000]);
@@ -81,7 +81,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_delay_stays_in_its_bounds(base in 1_u64..10_000, cap in 1_u64..600_000, attempt: u32, random in 0.0..1.0_f64) {
+        fn delay_stays_in_its_bounds(base in 1_u64..10_000, cap in 1_u64..600_000, attempt: u32, random in 0.0..1.0_f64) {
             let mut backoff = Backoff::new(Duration::from_millis(base), Duration::from_millis(cap));
             backoff.attempt = attempt;
             let bounds = Duration::from_millis(base) / 2..=Duration::from_millis(cap.max(base));
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn wait_grows_and_reset_starts_anew() {
+    async fn wait_grows_until_it_is_reset() {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
         let cancel = CancellationToken::new();
         for attempt in 0..5 {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cancelled_wait_says_so() {
+    async fn cancelled_wait_returns_false() {
         let cancel = CancellationToken::new();
         cancel.cancel();
         assert!(!Backoff::new(Duration::from_secs(1), Duration::from_secs(1)).wait(&cancel).await);

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_answer_is_no_wrong_clock() {
+    fn slow_response_is_not_mistaken_for_clock_skew() {
         let error = |theirs: u64| ClockError::of_peer(theirs * 1000, 1_000_000, 1_060_000);
         for (theirs, text) in [(990, ""), (1030, ""), (1070, ""), (959, "40 s behind"), (1240, "3 min ahead of")] {
             assert_eq!(error(theirs).map(|error| error.to_string()).unwrap_or_default(), text);

@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_the_hard_one() {
+    fn open_file_limit_is_raised_to_the_hard_limit() {
         raise_open_file_limit();
         let limit = getrlimit(Resource::Nofile);
         assert_eq!(limit.current, limit.maximum);

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ready_lists_what_is_missing() {
+    async fn readiness_endpoint_lists_unready_components() {
         let (router, readiness, ..) = parts();
         let (store, kds) = (readiness.guard("store"), readiness.guard("kds"));
         let twice = readiness.guard("store");
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_process_is_not_ready() {
+    fn cancelled_process_is_not_ready() {
         let cancel = CancellationToken::new();
         let readiness = Readiness::until(cancel.clone());
         assert!(readiness.is_ready());
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metrics_are_text() {
+    async fn metrics_endpoint_serves_valid_openmetrics() {
         let (router, _, registry, _) = parts();
         let counter: Counter = Counter::default();
         counter.inc_by(3);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reader_of_metrics_sees_what_a_scraper_refuses() {
+    fn openmetrics_linter_detects_invalid_expositions() {
         for (text, wanted) in [
             ("# TYPE a gauge\na 1\n", "does not end"),
             ("a 1\n# EOF\n", "before any family"),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stages_are_read_from_where_the_reader_was() {
+    async fn stages_endpoint_resumes_from_a_sequence_number() {
         let (router, _, _, stages) = parts();
         stages.record_at("committed", "h1", 7, "", 1_000);
         stages.record_at("sent", "h1", 7, "east", 2_000);

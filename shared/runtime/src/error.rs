@@ -48,13 +48,13 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_chain_is_printed() {
+    fn error_chain_prints_all_sources() {
         let error = Sample::Outer(Box::new(Sample::Inner(std::io::Error::other("disk full"))));
         assert_eq!(Chain(&error).to_string(), "cannot read the log: segment 7: disk full");
     }
 
     #[test]
-    fn a_source_that_was_printed_is_not_repeated() {
+    fn source_that_was_printed_is_not_repeated() {
         let error = Sample::Outer(Box::new(Sample::PrintsItsSource(std::io::Error::other("disk full"))));
         assert_eq!(Chain(&error).to_string(), "cannot read the log: segment 7: disk full");
     }

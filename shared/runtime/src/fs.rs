@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_replaced_whole_with_its_mode() {
+    fn file_is_replaced_whole_with_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         write_atomic(&path, b"old, and longer", PUBLIC).unwrap();
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_leaves_the_old_file() {
+    fn failure_leaves_the_old_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("taken");
         create_dir(&path.join("by-a-folder"), 0o700).unwrap();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_file_is_refused() {
+    fn long_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         write_atomic(&path, b"12345", PUBLIC).unwrap();

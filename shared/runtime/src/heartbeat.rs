@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_ticks_once_per_period_and_not_at_once() {
+    async fn ticker_fires_once_per_period_and_not_immediately() {
         let start = Instant::now();
         let mut ticker = every(Duration::from_secs(5), &CancellationToken::new());
         assert!(ticker.tick().await);
@@ -80,14 +80,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_spread_ticker_starts_within_its_period() {
+    async fn spread_ticker_starts_within_its_period() {
         let start = Instant::now();
         assert!(every_spread(Duration::from_secs(60), &CancellationToken::new()).tick().await);
         assert!(start.elapsed() <= Duration::from_secs(61));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_ends_with_its_token() {
+    async fn ticker_stops_on_cancellation() {
         let cancel = CancellationToken::new();
         let mut ticker = every(Duration::ZERO, &cancel);
         cancel.cancel();

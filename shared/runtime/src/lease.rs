@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_deadline_passes_once_and_can_be_renewed() {
+    async fn deadline_expires_and_can_only_be_extended() {
         let mut deadline = Deadline::after(Duration::from_secs(3));
         assert!(!deadline.has_passed());
         tokio::time::advance(Duration::from_secs(2)).await;
@@ -91,14 +91,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn within_limits_a_wait() {
+    async fn within_times_out_a_pending_future() {
         assert_eq!(within(Duration::from_secs(1), async { 7 }).await, Ok(7));
         let limit = Duration::from_secs(1);
         assert_eq!(within(limit, std::future::pending::<()>()).await, Err(Expired(limit)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_endless_duration_does_not_overflow() {
+    async fn endless_duration_does_not_overflow() {
         assert!(!Deadline::after(Duration::MAX).has_passed());
         assert_eq!(within(Duration::MAX, async {}).await, Ok(()));
     }

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_has_one_holder_and_the_other_is_told_who() {
+    fn second_folder_lock_fails_and_names_the_holder() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("made/on/demand");
         let lock = DataLock::acquire(&dir).unwrap();
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_left_behind_does_not_lock() {
+    fn file_left_behind_does_not_lock() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "123456789 and more").unwrap();
         let _lock = DataLock::acquire(dir.path()).unwrap();

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn no_proxy_means_what_it_means_to_kubectl() {
+    fn no_proxy_variable_is_interpreted_like_kubectl_does() {
         for (exceptions, server, is_proxied) in [
             ("", "https://global.example:5685", true),
             ("", "http://collector.example:4318", false),
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unusable_proxy_is_an_error_that_keeps_the_password_secret() {
+    fn unusable_proxy_is_an_error_that_keeps_the_password_secret() {
         let server = "https://global.example".parse().unwrap();
         for proxy in [
             "socks5://me:secret@proxy:1080",
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_ends_at_the_last_at_sign() {
+    fn password_ends_at_the_last_at_sign() {
         let server = "https://global.example".parse().unwrap();
         let plain = [
             "p@ss",
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_no_proxy_that_matches_nothing_is_named() {
+    fn entry_of_no_proxy_that_matches_nothing_is_named() {
         let valid = "*, a,.b,*.c.d,e_f:443,,10.0.0.1,10.0.0.1:80,10.0.0.0/8,::1,[::1]:80,fd00::/8,";
         assert_eq!(connector("proxy", valid).invalid_exception(), None);
         let server = "https://global.example".parse().unwrap();
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_tunnel_carries_credentials_and_bytes_and_a_refusal_names_the_way_out() {
+    async fn connect_tunnel_sends_credentials_and_explains_a_rejection() {
         let (request, answer) = through_a_proxy("200 OK").await;
         assert!(request.starts_with("CONNECT global.invalid:443 HTTP/1.1\r\n"), "{request}");
         assert!(request.contains("Proxy-Authorization: Basic bWU6c0BjcmV0\r\n"), "{request}");

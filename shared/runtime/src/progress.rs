@@ -120,7 +120,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_lasts_while_large_writes_succeed_but_pings_do_not_count() {
+    async fn large_writes_extend_the_stall_timeout_but_pings_do_not() {
         for (written, is_answered) in [(BULK_BYTES, true), (39, false)] {
             let progress = Progress::default();
             let call = async {

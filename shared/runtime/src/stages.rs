@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_many_entries_only_the_recent_ones_stay() {
+    fn old_entries_are_evicted_by_age_above_a_minimum() {
         let stages = Stages::new(4 * ALWAYS_KEPT);
         (0..3 * ALWAYS_KEPT).for_each(|_| stages.record_at(SENT, "h", 1, "", 0));
         stages.record_at(SENT, "h", 2, "", KEPT_NS);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_back_in_order_and_from_where_the_reader_was() {
+    fn entries_are_read_in_order_from_a_sequence_number() {
         let stages = Stages::new(10);
         assert_eq!(stages.since(0), (1, vec![]));
         for revision in 1..=5 {
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_is_lost_first_and_the_reader_can_tell() {
+    fn overflow_drops_the_oldest_entries_and_readers_see_the_gap() {
         let stages = Stages::new(3);
         for revision in 1..=7 {
             stages.record(BUILT, "h1", revision, "default.web");
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_history_is_told_apart() {
+    fn entries_keep_their_history_id() {
         let stages = Stages::new(3);
         stages.record(STORED, "h1", 9, "");
         stages.record(STORED, "h2", 1, "");

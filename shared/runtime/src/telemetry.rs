@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_level_is_found_before_start() {
+    fn bad_level_is_found_before_start() {
         assert_eq!(Config::default().check(), Ok(()));
         let wrong = Config {
             level: "ursa=loudly".into(),

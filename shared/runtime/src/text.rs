@@ -62,13 +62,13 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_above_the_limit_is_refused_and_not_cut() {
+    fn stream_above_the_limit_is_refused_and_not_cut() {
         assert_eq!(read_from(&b"12345"[..], 5).unwrap(), "12345");
         assert_eq!(read_from(&b"12345"[..], 4).unwrap_err().to_string(), "larger than 4 bytes");
     }
 
     #[test]
-    fn what_editors_and_shells_write_means_the_same() {
+    fn bom_and_utf16_text_decode_like_plain_utf8() {
         let text = "zone: ö\nnode: { id: 1 }\n";
         for (what, bytes) in [
             ("plain", text.as_bytes().to_vec()),
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_refused() {
+    fn binary_input_is_rejected() {
         let no_mark = in_utf16("zone: a", u16::to_le_bytes);
         for bytes in [
             &[0x30, 0x82, 0x01, 0x0a][..],

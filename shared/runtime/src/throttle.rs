@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_text_passes_once_per_period_and_the_memory_is_bounded() {
+    async fn throttle_passes_a_message_once_per_period_with_bounded_memory() {
         let throttle = Throttle::new(Duration::from_secs(60), 2);
         assert_eq!((throttle.pass("a"), throttle.pass("a"), throttle.pass("a")), (Some(0), None, None));
         assert_eq!((throttle.pass("b"), throttle.pass("c")), (Some(0), None), "no room for a third");

@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, raise};
 use ursa_runtime::{OnExit, StopReason, Tasks};
 
 #[tokio::test]
-async fn a_signal_stops_in_order_and_a_second_one_at_once() {
+async fn first_signal_shuts_down_gracefully_and_second_at_once() {
     let tasks = Tasks::new();
     tasks.spawn("stuck", OnExit::Ignore, |_| std::future::pending());
     let cancel = tasks.cancel_token();

@@ -334,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_list_and_the_counts_of_instances_are_of_instances() {
+    fn change_is_instance_only_if_just_list_and_counts_differ() {
         let key = ResourceKey::new(Kind::MeshService, "default", "web").unwrap();
         let is_of_instances = |label: &str, spec: Value, status: Value| {
             let before = Resource::unstored(key.clone(), Labels::new(), json!({}));

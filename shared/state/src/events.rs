@@ -347,7 +347,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_queue_loses_and_counts_what_comes_later() {
+    fn full_queue_drops_and_counts_further_events() {
         let (recorder, mut queue) = Recorder::new();
         let report = Report::new(Reason::ZoneOnline, Subject::zone("east"), "");
         for _ in 0..QUEUE + 3 {
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn filters() {
+    fn event_filters_match_by_their_fields() {
         let proxy = Subject::named(Kind::Dataplane, "default", "web");
         let report = Report::new(Reason::ProxyRefused, proxy, "x".repeat(5_000)).in_zone("east");
         assert_eq!(report.message.len(), MAX_MESSAGE);

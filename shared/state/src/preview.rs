@@ -46,7 +46,7 @@ mod tests {
     use crate::change::{Expect, Put};
 
     #[test]
-    fn it_changes_nothing_and_shows_everything() {
+    fn preview_lists_all_changes_and_applies_none() {
         let mesh = ResourceKey::mesh_itself("a").unwrap();
         let policy = ResourceKey::new(Kind::MeshTimeout, "a", "slow").unwrap();
         let put = |key: &ResourceKey, owner: Option<&ResourceKey>| {

@@ -216,7 +216,7 @@ mod tests {
     use crate::Op;
 
     #[test]
-    fn records_keep_their_names() {
+    fn stored_record_names_are_unchanged() {
         let names = [
             (Alarms.named(""), "ursa-alarms"),
             (Called.hashed("m", &["x"]), "ursa-called-87596d2z58bb4bvf"),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_record_is_not_absent_and_an_older_reader_cannot_overwrite_it() {
+    fn unreadable_record_is_not_absent_and_an_older_reader_cannot_overwrite_it() {
         let (name, empty) = ("ursa-zone-drain-east", View::default());
         assert_eq!(Shift::load(&empty, name), Ok(None));
         for (text, is_readable) in [(r#"{"percent":1,"newer":1}"#, true), (r#"{"percent":0.5}"#, false), ("", false)] {

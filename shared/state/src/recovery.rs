@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_goes_on_under_a_new_name_and_far_above() {
+    fn recovered_state_gets_a_new_history_id_and_a_revision_gap() {
         let state = reread(&old().begin_anew(&anew(10)));
         let view = state.view();
         assert_eq!((view.history_id(), view.revision(), view.len()), (HistoryId(8), GAP + 10, 1));
@@ -141,14 +141,14 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_is_in_it_gets_its_answer() {
+    fn recovered_state_still_deduplicates_known_requests() {
         let mut state = old().begin_anew(&anew(10));
         assert_eq!(state.apply(11, &put("a", 2, 300)).revision, 2);
         assert_eq!(state.applied_index(), 11);
     }
 
     #[test]
-    fn an_odd_base_does_not_take_revisions_back() {
+    fn recovery_never_lowers_the_revision() {
         let mut state = old();
         state.view.revision = 5_000_000_000;
         let state = state.begin_anew(&anew(10));

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_store_remembers_by_time_and_a_quiet_one_by_number() {
+    fn request_ids_are_kept_by_age_when_busy_and_by_count_when_quiet() {
         // 1,000 requests per second.
         let busy = of(70_000, 1);
         assert!(busy.get(&RequestId(10_001)).is_some_and(|answer| answer.revision == 10_001));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_bound_and_a_clock_that_is_ahead_forgets_no_more_than_a_quiet_store() {
+    fn request_cache_is_bounded_and_survives_a_clock_jump() {
         let flood = of(MAX_REQUESTS as u64 + 5_000, 0);
         assert_eq!((flood.iter().count(), flood.answers.size()), (MAX_REQUESTS, MAX_REQUESTS));
         let mut ahead = of(20_000, 1);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_result_comes_back_and_is_written_as_it_was() {
+    fn cached_results_round_trip_with_the_same_json() {
         let results = [
             vec![OpResult::Created],
             vec![OpResult::Updated],
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn nobodys_id_is_not_kept() {
+    fn default_request_id_is_not_cached() {
         let mut requests = of(1, 1);
         requests.remember(2, RequestId::default(), Timestamp(5), &Applied::default());
         assert_eq!(requests.iter().map(|(index, ..)| index).collect::<Vec<_>>(), [1]);

@@ -109,7 +109,7 @@ mod tests {
 
     /// The tag may be at any position, as with serde's derived code.
     #[test]
-    fn in_any_order_it_is_the_same() {
+    fn command_tag_parses_at_any_position() {
         for command in all() {
             let text = serde_json::to_string(&command).unwrap();
             assert!(text.starts_with(r#"{"command":""#), "{text}");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_refused() {
+    fn malformed_commands_are_rejected() {
         for text in [
             "{}",
             "[]",

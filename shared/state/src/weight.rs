@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_counted_is_the_length_of_the_json() {
+    fn weight_approximates_the_json_length() {
         for value in [
             json!({}),
             json!([]),

@@ -264,7 +264,7 @@ mod tests {
     use ursa_state::{HistoryId, RequestId};
 
     #[test]
-    fn a_taken_command_is_freed_in_all_clones_and_can_be_read_again() {
+    fn taken_command_is_freed_in_all_clones_and_can_be_read_again() {
         let command = Command::Compact { floor: 7 };
         let proposal = Proposal::new(&command).unwrap();
         let cached = proposal.clone();
@@ -286,7 +286,7 @@ mod tests {
 
     /// Later versions must be able to read these encodings. Add new cases here, but never change an existing one.
     #[test]
-    fn golden_payloads() {
+    fn payloads_match_their_golden_bytes() {
         golden(&Payload::Blank, "");
         golden(
             &command(Command::Init { history: HistoryId(10) }),
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_named() {
+    fn unknown_payload_version_or_kind_is_named_in_the_error() {
         assert!(Payload::decode(&[]).unwrap_err().contains("empty"));
         assert!(Payload::decode(&[2, 0]).unwrap_err().contains("version 2"));
         assert!(Payload::decode(&[1, 9]).unwrap_err().contains("kind 9"));
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_read_back_is_refused() {
+    fn command_that_would_not_decode_is_rejected() {
         let delete = |key| {
             Command::Change(Changeset {
                 ops: vec![ursa_state::Op::delete(key)],
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn the_short_form_shows_no_content() {
+    fn proposal_display_and_debug_hide_the_content() {
         let set = Changeset {
             actor: "hunter2".to_owned(),
             ..Changeset::default()

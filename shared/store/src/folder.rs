@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_stays_with_its_node() {
+    fn data_folder_of_another_node_is_rejected() {
         let disk = SimDisk::new(1);
         assert!(!open(&disk, 1).unwrap().is_used());
         let disk = disk.power_loss();
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_counts_its_starts_and_keeps_its_id() {
+    fn folder_counts_its_starts_and_keeps_its_id() {
         let disk = SimDisk::new(1);
         let (id, start) = open(&disk, 1).unwrap().id();
         let disk = disk.power_loss();
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn it_remembers_a_bounded_number_of_openings() {
+    fn instance_id_history_is_bounded() {
         let mut disk = SimDisk::new(1);
         let mut last = None;
         for start in 1..=MAX_INSTANCE_IDS + 5 {
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_of_the_first_version_is_taken_over() {
+    fn version_1_folder_is_upgraded() {
         let disk = SimDisk::new(1);
         drop(open(&disk, 1).unwrap());
         disk.damage(Path::new("/node/VERSION"), |bytes| *bytes = b"1\n".to_vec()).unwrap();
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_folder_is_refused_unchanged() {
+    fn newer_folder_is_refused_unchanged() {
         let disk = SimDisk::new(1);
         drop(open(&disk, 1).unwrap());
         disk.damage(Path::new("/node/VERSION"), |bytes| *bytes = b"4\n".to_vec()).unwrap();
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn making_it_can_be_cut_short_anywhere() {
+    fn folder_creation_survives_power_loss_at_any_point() {
         for seed in 0..100 {
             let disk = SimDisk::new(seed);
             disk.power_off_in(seed % 14);

@@ -105,7 +105,7 @@ mod tests {
     use ursa_state::Role;
 
     #[test]
-    fn a_token_is_checked_with_the_keys_of_the_store() {
+    fn token_is_checked_with_the_keys_of_the_store() {
         let memory = Memory::new(Role::Global, 1);
         let put = |name: &str, text: &str| {
             let spec = serde_json::to_value(Secret::of(text.as_bytes())).unwrap();

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_grace_goes_on_with_the_next_stream_of_the_same_process() {
+    async fn grace_period_continues_on_a_reconnect_of_the_same_process() {
         for (second, left) in [("one", 20), ("two", 60), ("", 60)] {
             let deletions = Deletions::default();
             let stream = deletions.open("east", GRACE);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_returned_is_forgotten_and_what_stays_is_due_again() {
+    async fn returned_resource_leaves_the_pending_deletions() {
         let deletions = Deletions::default();
         let stream = deletions.open("east", GRACE);
         note(&stream, "one", &["a", "b"]);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_operator_decides() {
+    async fn operator_can_keep_or_confirm_pending_deletions() {
         let deletions = Deletions::default();
         let nothing = NotConfirmed::NothingHeld("east".to_owned());
         assert_eq!(deletions.confirm("east", None), Err(nothing.clone()));

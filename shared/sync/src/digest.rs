@@ -240,7 +240,7 @@ mod tests {
     use ursa_model::labels::ORIGIN;
 
     #[test]
-    fn a_hash_is_of_the_content_not_of_its_order() {
+    fn hash_ignores_field_order() {
         let key = key(Kind::Mesh, "", "a");
         let of = |spec: Value| hash(&key, &Labels::new(), &spec);
         let (one, other): (Value, Value) = (
@@ -263,7 +263,7 @@ mod tests {
     proptest! {
         /// A digest that was updated step by step equals one that is computed from scratch, and only the peer's resources count.
         #[test]
-        fn a_tally_is_a_function_of_the_store(steps in proptest::collection::vec((0..6_usize, 0..3_u8, any::<bool>(), any::<bool>()), 1..40)) {
+        fn incremental_digest_equals_a_fresh_one(steps in proptest::collection::vec((0..6_usize, 0..3_u8, any::<bool>(), any::<bool>()), 1..40)) {
             let memory = Memory::new(Role::Zone, 1);
             let mut tally = StoredDigests::new(Site::Zone);
             for (slot, variant, delete, look) in steps {

@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_end_of_a_stream_is_ok() {
+    fn every_stream_end_has_a_non_ok_status() {
         let ends = [
             End::Cancelled,
             End::PeerClosed,

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_global_gets_the_details_of_an_event_and_invents_none() {
+    fn event_details_reach_the_global_unchanged() {
         let lost = Report::new(Reason::ProxyLost, Subject::named(Kind::Dataplane, "default", "gate-1"), "");
         let details = ursa_state::events::EventDetails {
             labels: [("team".into(), "edge".into())].into(),
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_tells_of_its_own_problems_alone() {
+    fn zone_events_are_limited_to_its_own_problems() {
         let told = EventReports {
             zone: "east".into(),
             reports: vec![

@@ -368,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_we_say_is_what_we_read() {
+    fn peer_identity_round_trips_through_node_metadata() {
         let me = Identity {
             zone: "east".into(),
             instance: "east-1".into(),
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_2_14_zone_is_known_by_version_or_feature() {
+    fn kuma_2_14_zone_is_detected_by_version_or_feature() {
         let with = |version: &str, features| Peer {
             version: [version.into(), "".into(), "".into(), "".into()],
             features,

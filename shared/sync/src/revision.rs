@@ -22,7 +22,7 @@ mod tests {
     use ursa_state::HistoryId;
 
     #[test]
-    fn text_and_back() {
+    fn global_revision_round_trips_as_text() {
         let at = GlobalRevision {
             history: HistoryId(0xab),
             revision: 17,

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_too_large_is_cut_and_refused_alone() {
+    async fn oversized_batch_is_split_and_only_the_large_op_rejected() {
         let sink = Picky(Memory::new(Role::Zone, 1));
         let names = ["a", "b", "c", "d", "e", "f", "big"];
         let op = |name: &&str| put_op(key(Kind::Mesh, "", name), Labels::new(), json!({}));
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_store_without_room_is_waited_for_longer_than_one_that_is_away() {
+    async fn full_store_is_retried_longer_than_an_unavailable_one() {
         let start = tokio::time::Instant::now();
         let sink = Full(Memory::new(Role::Global, 1), 100.into());
         let outcome = store(&sink, vec![piece("a")], None, "", &CancellationToken::new(), None).await;
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn first_words_that_find_no_room_are_told_so() {
+    async fn first_write_to_a_full_store_gives_resource_exhausted() {
         let sink = Full(Memory::new(Role::Global, 1), u32::MAX.into());
         let set = changeset(piece("a"), "");
         let refused = propose(&sink, &set, &CancellationToken::new(), None).await.unwrap_err();
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_late_changeset_lands_only_if_its_condition_still_holds() {
+    async fn late_changeset_commits_only_if_its_condition_still_holds() {
         let (never, cancel) = (CancellationToken::new(), CancellationToken::new());
         for (labels, lands) in [(Labels::new(), true), (crate::testing::labels_of(&[("taken", "yes")]), false)] {
             let memory = Memory::new(Role::Global, 1);
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_lost_the_claim_proposes_nothing_more() {
+    async fn stream_that_lost_its_claim_proposes_nothing_more() {
         let lost = CancellationToken::new();
         let memory = Memory::new(Role::Global, 1);
         memory.ops(piece("guard"));

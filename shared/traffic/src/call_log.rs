@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_keeps_its_tabs_and_is_cut_between_characters() {
+    fn path_keeps_its_tabs_and_is_cut_between_characters() {
         let call = |path: &str| {
             parse(&format!(
                 "http\tkri_b\tkri_a\t10.0.0.1:80\t17\t2\t0\t9\tURX,UT\t\t504\t3\tGET\t{path}"

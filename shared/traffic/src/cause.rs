@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn the_change_that_touched_the_worse_edges_comes_first() {
+    fn change_that_touched_the_degraded_edges_ranks_first() {
         let changes = [
             change(1, BEGAN - 300, 0..5),
             change(2, BEGAN - 4, 0..10),
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_of_callers_do_not_count() {
+    fn transitively_degraded_callers_do_not_count_for_blame() {
         let mut affected = affected(0..5);
         // Edges 0 to 3 call `payments`. They are degraded only because the calls from `payments` to `bank` (edge 4) are degraded.
         affected[4].caller = "payments".to_owned();

@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn totals_of_a_new_envoy_are_no_difference() {
+    fn counters_of_a_restarted_envoy_count_from_zero() {
         let then = Counts {
             requests: 100,
             connections: 3,
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_that_begins_again_does_not_repeat_the_others() {
+    fn reset_of_one_counter_does_not_recount_the_others() {
         let counts = |requests, status_4xx, status_5xx, connections| Counts {
             requests,
             status_4xx,
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn without_http_a_connection_is_a_call() {
+    fn tcp_connection_counts_as_one_call() {
         let tcp = Counts {
             connections: 5,
             connect_failures: 1,

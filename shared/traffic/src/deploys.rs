@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replacement_is_a_deploy_and_scaling_is_none() {
+    fn replacement_counts_as_a_deploy_but_scaling_does_not() {
         let explains = |steps: &[(u64, &str)], since| {
             let mut deploys = Deploys::default();
             for (at, step) in steps {

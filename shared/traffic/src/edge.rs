@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_named_as_people_do() {
+    fn callee_is_displayed_with_namespace_port_and_zone() {
         let mut callee = Callee {
             name: "payments".to_owned(),
             ..Callee::default()

@@ -326,7 +326,7 @@ mod tests {
 
     /// A release must read what earlier releases wrote, so these bytes must never change.
     #[test]
-    fn the_stored_form_stays() {
+    fn stored_history_bytes_are_unchanged() {
         let mut full = flow("shop", 0);
         let Edge { from, to, .. } = &mut full.edge;
         (from.zone, from.namespace) = ("a".into(), "b".into());

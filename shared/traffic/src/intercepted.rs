@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_last_two_minutes_of_a_workload_count() {
+    fn intercepted_counts_cover_only_the_last_two_minutes() {
         let mut all = Interceptions::default();
         for (now, added, wanted) in [
             (600, 1, (0, 1)),

@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bucket_of_envoy_is_one_of_ours() {
+    fn bucket_bounds_match_envoys_histogram() {
         for bucket_number in 0..=PER_DECADE * DECADES {
             assert_eq!(bucket(start(bucket_number)), bucket_number, "{}", start(bucket_number));
         }
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn histograms_are_added_and_taken_apart() {
+    fn histograms_can_be_added_and_subtracted() {
         let (mut a, mut b) = (Latency::default(), Latency::default());
         a.count(5.0, 3);
         b.count(5.0, 1);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_those_of_the_calls() {
+    fn quantiles_match_the_recorded_latencies() {
         let mut latency = Latency::default();
         for milliseconds in 1..=100 {
             latency.count(f64::from(milliseconds), 1);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn coarse_buckets_are_near_and_few() {
+    fn coarse_buckets_are_fewer_and_within_five_percent() {
         let mut all = Latency::default();
         for number in 1..=PER_DECADE * DECADES {
             let (exact, coarse) = (start(number), start(coarse_bucket(number)));
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_of_others_is_checked() {
+    fn received_histogram_with_invalid_buckets_is_rejected() {
         let valid = |text: &str| serde_json::from_str::<Latency>(text).unwrap().is_valid();
         assert!(valid("[]") && valid("[[0,1],[900,2]]"));
         assert!(!valid("[[5,1],[5,1]]") && !valid("[[6,1],[5,1]]") && !valid("[[901,1]]"));

@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_has_the_newest_time_and_old_times_are_forgotten() {
+    fn window_has_the_newest_counts_and_old_ones_expire() {
         let mut ledger = Ledger::default();
         for number in 0..KEPT * 2 {
             take(&mut ledger, NOW + number, &report("web-1", number + 1, 1));
@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minute_stays_until_it_is_saved() {
+    fn minute_counts_stay_in_memory_until_saved() {
         let mut ledger = Ledger::default();
         let source = Source {
             identity: Some("spiffe://east/web".to_owned()),

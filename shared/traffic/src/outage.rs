@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_total_outage_is_found_within_thirty_seconds_and_ends_once() {
+    fn total_outage_is_found_within_thirty_seconds_and_ends_once() {
         for (interval, rate) in [(2, 1), (2, 500), (6, 3)] {
             for reason in [Reason::Timeout, Reason::Status(403), Reason::Status(404)] {
                 let changes = play(reason, interval, rate, during(101..200, 1.0));
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_never_worked_are_an_outage_unless_their_answer_can_be_normal() {
+    fn calls_that_never_worked_are_an_outage_unless_the_status_can_be_normal() {
         let count = |reason| play(reason, 2, 5, |_| 1.0).len();
         assert_eq!([Reason::Closed, Reason::GrpcStatus(7), Reason::Status(404)].map(count), [1, 1, 0]);
     }

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_judged_as_its_caller_saw_it() {
+    fn request_is_judged_as_its_caller_saw_it() {
         let bad = Outcome::BadRequest;
         for (result, expected) in [
             ("-  200", Outcome::Answered),
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn names_with_dots_keep_them() {
+    fn outcome_stat_names_with_dots_parse_correctly() {
         let silent = outcome("ursa_calls.tcp.call.-  kri_a.b kri_a.b.answer.brief");
         assert_eq!(silent, ("kri_a.b".to_owned(), Outcome::SilentConnection(None)));
         let blocked = outcome("ursa_calls.tcp.call.UH tcp_initializion_failure:2 self_no passthrough.answer.brief");
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_connection_fails_if_the_service_closed_it_or_usually_answers() {
+    fn silent_connection_fails_if_the_service_closed_it_or_usually_answers() {
         let count = |reason, ended_by_service, has_answered| {
             let mut counts = Counts::default();
             let connections = Connections {

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_that_is_replaced_or_unanswered_fails() {
+    fn abandoned_or_stalled_pool_connections_count_as_failures() {
         let busy = |_| BUSY;
         let from = |first, reason| Vec::from_iter((first..100).map(|at| (at, reason)));
         assert_eq!(failures(busy, |_| [10, 7, 0, 700, 2800]), from(3, Reason::Abandoned));
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_pool_stalls_if_the_caller_spoke_last_on_each_connection_and_usually_does_not() {
+    fn pool_is_stalled_if_all_connections_unusually_await_a_response() {
         for (name, open, usually_waiting, waiting, sent, stalls) in [
             ("locked", 4, 0, 4, 0, 8),
             ("idle", 4, 0, 0, 0, 0),

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_keeps_its_word_and_an_unknown_word_is_accepted() {
+    fn reason_round_trips_and_unknown_text_becomes_other() {
         for reason in PLAIN
             .map(|plain| plain.0)
             .into_iter()

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_too_much_is_summed() {
+    fn clusters_above_the_limit_are_summed_as_others() {
         let cluster = |number: u64| Cluster {
             name: number.to_string(),
             open: 1,

@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sample_keeps_the_sums_and_a_rare_failure_and_follows_no_rhythm() {
+    fn sampling_preserves_totals_and_rare_failures_without_aliasing() {
         let call = |n: u64| Call {
             result: if n == 777 { CallResult::Failed } else { CallResult::Ok },
             retries: u32::from(n.is_multiple_of(4)),
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_a_namespace_leaves_out_other_namespaces() {
+    fn name_with_a_namespace_leaves_out_other_namespaces() {
         let wanted = |service: &str| {
             let request = Request {
                 service: service.to_owned(),

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zones_are_added_and_quiet_steps_are_there() {
+    fn timeline_sums_zones_and_includes_empty_steps() {
         let zone = |steps: &[(u64, u64)]| {
             let counts = |requests| Counts {
                 requests,

@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pod_that_has_lost_the_lease_leaves_the_label_to_its_successor() {
+    async fn pod_that_lost_the_lease_does_not_touch_its_successors_label() {
         let writes = |labelled: &str, holder: &str| {
             let pods = json!({"metadata": {}, "items": [{"metadata": {"name": labelled}}]});
             let lease = json!(lease(Some(holder), None));
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_nobody_holds_may_be_taken() {
+    fn lease_holder_is_nobody_this_pod_or_another() {
         let of = |lease: Option<&Lease>| holder(lease, "this");
         assert_eq!(of(None), Holder::Nobody);
         assert_eq!(of(Some(&Lease::default())), Holder::Nobody);
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lease_that_somebody_took_meanwhile_is_not_renewed() {
+    async fn lease_that_somebody_took_meanwhile_is_not_renewed() {
         let of = |holder: &str, version: &str| {
             let lease = json!({"metadata": {"name": "ursa-zone-cp", "resourceVersion": version}, "spec": {"holderIdentity": holder}});
             (200, lease.to_string())
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_holds_as_long_as_its_holder_says() {
+    fn lease_duration_comes_from_the_lease_or_the_default() {
         assert_eq!(duration(Some(&lease(Some("other"), Some(30)))), Duration::from_secs(30));
         assert_eq!(duration(Some(&lease(Some("other"), Some(-1)))), DURATION);
         assert_eq!(duration(None), DURATION);

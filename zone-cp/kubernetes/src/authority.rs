@@ -100,7 +100,7 @@ mod tests {
     use crate::watch::tests::client;
 
     #[tokio::test(start_paused = true)]
-    async fn a_replica_that_loses_the_race_takes_the_winners_ca_and_keeps_it_over_a_restart() {
+    async fn replica_that_loses_the_race_takes_the_winners_ca_and_keeps_it_over_a_restart() {
         let [winner, loser] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let names = ["ursa-webhooks.ursa-system.svc".to_owned()];
         let first = ServerTls::load_or_create(winner.path(), &names).unwrap();

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_ends_with_certificates_or_with_the_reason() {
+    fn certificate_request_yields_a_chain_or_a_reason() {
         let outcome = |status: &Value| Some(outcome(&Status::deserialize(status).unwrap())?.map_err(|error| error.to_string()));
         let pending = |status: &Value| pending(&Status::deserialize(status).unwrap()).to_string();
         let with = |conditions: Value| json!({"conditions": conditions});

@@ -136,7 +136,7 @@ mod tests {
     /// Checks that the Helm chart's RBAC roles for namespaces list every policy kind. Otherwise the administrator of a namespace could not
     /// read policies of the missing kind.
     #[test]
-    fn the_roles_for_namespaces_name_every_policy() {
+    fn roles_for_namespaces_name_every_policy() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/charts/ursa-zone/templates/roles.yaml");
         let roles = std::fs::read_to_string(file).unwrap();
         let policies = kinds().filter(|kind| kind.descriptor().policy.is_some()).map(plural);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chart_has_the_kinds_of_this_version() {
+    fn chart_has_the_kinds_of_this_version() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/charts/ursa-zone/files/crds.yaml");
         let chart = std::fs::read_to_string(file).unwrap();
         assert!(

@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happens_to_a_dataplane_is_told_of_its_pod() {
+    fn dataplane_events_are_attached_to_its_pod() {
         let place = Installation {
             namespace: "ursa-system".into(),
             zone: "east".into(),

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_export_travels_in_valid_labels_up_to_a_limit() {
+    fn export_travels_in_valid_labels_up_to_a_limit() {
         for count in [1, 80] {
             let export = export(&vec![("http", 8080); count]);
             let (labels, mut found) = (export.to_labels().unwrap(), ursa_model::Violations::default());

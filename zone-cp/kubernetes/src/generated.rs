@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_name_the_controller_and_the_identity_keeps_the_account() {
+    fn reports_use_the_controller_name_and_identity_the_service_account() {
         let long = format!("{}-b", "a".repeat(62));
         for (kind, owner, own, account, name) in [
             (

@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn an_export_is_ready_only_if_the_global_control_plane_has_chosen_its_protocol() {
+    fn export_is_ready_only_if_the_global_control_plane_has_chosen_its_protocol() {
         let exported = |zone: &str, year: u16, port: u32, protocol: &str| {
             let created = format!("{year}-01-01T00:00:00Z");
             let export = Export {

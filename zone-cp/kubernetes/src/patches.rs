@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_changed_as_the_patches_say() {
+    fn container_patches_are_applied_and_errors_name_the_patch() {
         let mut patches = Patches::default();
         let spec = json!({"sidecarPatch": [
             {"op": "replace", "path": "/resources/limits/memory", "value": "\"1Gi\""},
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_need_not_be_json_in_a_text() {
+    fn patch_value_may_be_structured_instead_of_a_json_string() {
         let mut patches = Patches::default();
         let resources = json!({"requests": {"cpu": "100m"}, "limits": {"memory": "1Gi"}});
         let spec = json!({"sidecarPatch": [

@@ -216,7 +216,7 @@ mod tests {
     use crate::routes::status::year;
 
     #[test]
-    fn a_status_names_the_generation_that_its_own_write_makes() {
+    fn observed_generation_accounts_for_the_status_write_itself() {
         let mut object = DynamicObject::new("slow", &objects::Group::Usual.resource(Kind::MeshTimeout))
             .data(json!({"status": {"observedGeneration": -1}}));
         object.metadata.generation = Some(1);

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kumas_forms_are_read_and_a_mistake_is_named() {
+    fn reachable_backends_parse_in_kumas_formats_and_errors_are_named() {
         let text = "\u{feff}refs:\r\n- kind: MeshService\r\n  name: redis\r\n  namespace: shop\r\n  port: 6379\r\n- {kind: MeshMultiZoneService, labels: {team: a}}\r\n";
         let refs = parse(text).unwrap().refs;
         assert_eq!((&*refs[0].namespace, refs[0].port, refs[1].labels.len()), ("shop", Some(6379), 1));

@@ -364,7 +364,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn after_changes_that_are_forgotten_all_is_read_again() {
+    async fn expired_resource_version_triggers_a_relist() {
         // An API server reports an expired version either as an event in the watch stream, or as the response to the watch request.
         let answers = vec![
             page("a", ""),
@@ -392,7 +392,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refused_list_keeps_the_last_one_and_gives_an_event() {
+    async fn refused_list_keeps_the_last_one_and_gives_an_event() {
         for kind in [
             "Gateway",
             "HTTPRoute",
@@ -415,7 +415,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_start_waits_for_a_kind_unless_the_chart_is_too_old_for_it() {
+    async fn startup_waits_for_a_kind_unless_the_chart_does_not_grant_it() {
         let answers = |code| vec![refusal(code), refusal(code), page("a", "")];
         for (kind, granted) in [("HTTPRoute", "Node HTTPRoute"), ("Gateway", ""), ("Secret", "")] {
             assert_eq!(check(kind, granted, answers(FORBIDDEN), &["listed a"]).await.len(), 1);
@@ -428,7 +428,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_kind_is_gone_only_if_discovery_agrees() {
+    async fn kind_is_gone_only_if_discovery_agrees() {
         let version = json!({"groupVersion": "a.io/v1", "version": "v1"});
         let group = (200, json!({"groups": [{"name": "a.io", "versions": [version]}]}).to_string());
         let resources = |name: &str| {

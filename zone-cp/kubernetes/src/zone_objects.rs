@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_its_own_proxies_keep_a_policy_unready_and_a_restart_ends_no_refusal() {
+    fn policy_is_unready_only_for_its_own_proxies_across_restarts() {
         let resource = |kind, name| Resource::unstored(ResourceKey::new(kind, "default", name).unwrap(), Labels::new(), json!({}));
         let (policy, web) = (resource(Kind::MeshAccessLog, "log"), resource(Kind::Dataplane, "web"));
         let lags =

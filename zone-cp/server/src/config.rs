@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_of_the_global_may_be_written_as_urls() {
+    fn nodes_of_the_global_may_be_written_as_urls() {
         let mut config = Config {
             zone: "east".into(),
             ..Config::default()

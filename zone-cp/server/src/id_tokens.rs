@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_token_is_renewed_early_and_kept_until_it_ends() {
+    async fn id_token_is_renewed_early_and_kept_until_it_expires() {
         let (key, is_away) = (SigningKey::generate().unwrap(), Arc::new(AtomicBool::new(false)));
         let service = ResourceKey::new(Kind::MeshExternalService, "default", "run").unwrap();
         let wanted = |key: &SigningKey| {

@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_makes_it_ask_at_an_address_of_one_link() {
+    fn link_local_and_multicast_addresses_are_never_probed() {
         let asked = |ip: &str| can_be_probed(ip.parse().unwrap());
         assert!(["127.0.2.2", "10.0.0.1", "2001:db8::1", "fd00::1"].into_iter().all(asked));
         let never = [

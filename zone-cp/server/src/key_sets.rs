@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_discovery_document_keeps_its_method_of_client_authentication() {
+    fn discovery_document_keeps_its_method_of_client_authentication() {
         for (methods, wanted) in [
             (json!(["client_secret_basic", "none"]), ClientAuth::Basic),
             (json!(["client_secret_basic", "client_secret_post"]), ClientAuth::Post),
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_keys_are_the_same_text() {
+    fn equivalent_key_sets_normalize_to_the_same_text() {
         let first =
             r#"{"keys": [{"kid": "a", "kty": "RSA", "n": "uw", "e": "AQAB", "use": "sig"}, {"kty": "OKP", "crv": "Ed25519", "x": "A"}]}"#;
         let other =
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_key_is_there_within_seconds() {
+    async fn rotated_key_is_fetched_within_seconds() {
         let asked = Arc::new(std::sync::atomic::AtomicU32::new(0));
         let count = asked.clone();
         let fetch: Fetch = Arc::new(move |_| {
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn keys_outlive_an_issuer_that_is_away_and_a_restart() {
+    async fn cached_keys_survive_an_issuer_outage_and_a_restart() {
         static AWAY: AtomicBool = AtomicBool::new(false);
         let fetch: Fetch = Arc::new(|address| {
             let answer = match (AWAY.load(Ordering::Relaxed), address.as_str()) {

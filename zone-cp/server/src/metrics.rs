@@ -102,7 +102,7 @@ mod tests {
 
     /// Checks the metrics that a zone control plane registers in addition to the common ones.
     #[test]
-    fn scrapers_may_take_what_is_counted() {
+    fn zone_metrics_are_valid_openmetrics() {
         let registry = ursa_runtime::diagnostics::new_registry_of(Some("east"));
         let (metrics, sync) = (XdsMetrics::default(), ursa_sync::Metrics::default());
         metrics.register(&mut registry.lock());

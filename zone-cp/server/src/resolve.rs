@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn names_follow_the_dns_and_outlive_its_faults() {
+    async fn resolved_names_follow_dns_changes_and_survive_failures() {
         let mut resolver = Resolver::new(lookup);
         resolver.wanted = ["good.test", "gone.test", "slow.test"].map(str::to_owned).into();
         // Cancel the wait and start it again, as the reconciler does.

@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_of_an_address_has_neither_port_nor_brackets() {
+    fn host_of_an_address_has_neither_port_nor_brackets() {
         let hosts = ["10.0.0.1:5683", "[fd00::1]:5683", "node-1.example.com:5683"].map(|address| host(address).unwrap_or_default());
         assert_eq!(hosts, ["10.0.0.1", "fd00::1", "node-1.example.com"]);
     }

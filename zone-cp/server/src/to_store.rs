@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_stored_is_told_once_and_counted_each_time() {
+    fn rejected_write_is_reported_once_and_counted_each_time() {
         let key = |name: &str| ResourceKey::new(Kind::MeshService, "default", name).unwrap();
         let keys = [key("a"), key("b")];
         let (count, reports) = not_stored(&keys, &Err("it is too large".into()));

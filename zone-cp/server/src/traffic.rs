@@ -561,7 +561,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_names_its_service() {
+    fn cluster_name_parses_into_its_service() {
         let callee = service("kri_msvc_default_west_shop_payments_http", "default").unwrap();
         assert_eq!(callee.to_string(), "payments.shop:http in west");
         assert_eq!(callee.kind, "MeshService");

@@ -37,7 +37,7 @@ fn networking(i: usize, address: u32) -> serde_json::Value {
 
 #[test]
 #[ignore = "a measurement"]
-fn an_endpoint_s_change_is_built_for_those_that_read_it() {
+fn endpoint_change_rebuilds_only_the_proxies_that_use_it() {
     let mut zone = Zone::new("east");
     zone.put_default_policies();
     let ports = json!([{"name": "http", "port": 80, "targetPort": "http", "appProtocol": "http"}]);
@@ -101,7 +101,7 @@ fn an_endpoint_s_change_is_built_for_those_that_read_it() {
 /// changed ones.
 #[test]
 #[ignore = "a measurement"]
-fn the_next_world_of_a_larger_zone() {
+fn measure_world_rebuild_in_a_large_zone() {
     for proxies in [1_000, 10_000] {
         let mut zone = Zone::new("east");
         zone.put_default_policies();
@@ -153,7 +153,7 @@ fn the_next_world_of_a_larger_zone() {
 /// changes.
 #[test]
 #[ignore = "a measurement"]
-fn a_proxy_that_calls_every_service_by_name() {
+fn measure_build_of_a_proxy_that_calls_every_service() {
     let mut zone = Zone::new("east");
     zone.put_default_policies();
     let ports = json!([{"name": "http", "port": 80, "targetPort": "http", "appProtocol": "http"}]);

@@ -28,7 +28,7 @@ use ursa_zone_envoy::{
 use ursa_zone_world::addresses::Addresses;
 
 #[test]
-fn the_frontend_reaches_west_through_its_ingress() {
+fn frontend_reaches_west_through_its_ingress() {
     let (mut east, _) = demo();
     let plan = east.plan("frontend-1");
     assert_eq!(east.problems, Vec::<String>::new());
@@ -72,7 +72,7 @@ fn the_frontend_reaches_west_through_its_ingress() {
 }
 
 #[test]
-fn the_ingress_passes_tls_on_by_sni() {
+fn ingress_passes_tls_on_by_sni() {
     let (_, mut west) = demo();
     let plan = west.plan("zone-ingress");
     assert_eq!(plan.warnings, Vec::<String>::new());
@@ -116,7 +116,7 @@ fn the_ingress_passes_tls_on_by_sni() {
 }
 
 #[test]
-fn an_ingress_with_a_name_is_tried_at_its_addresses_of_both_families() {
+fn ingress_with_a_name_is_tried_at_its_addresses_of_both_families() {
     let (mut east, _) = demo();
     east.put_zone_address("west", "ingress.test", 10001);
     let both = ["2001:db8::2", "127.0.2.2"].map(|ip| ip.parse().unwrap());
@@ -139,7 +139,7 @@ fn an_ingress_with_a_name_is_tried_at_its_addresses_of_both_families() {
 }
 
 #[test]
-fn an_application_listens_where_its_dataplane_says_and_by_default_beside_the_proxy() {
+fn application_listens_where_its_dataplane_says_and_by_default_beside_the_proxy() {
     let (_, mut west) = demo();
     let mut application = |networking: serde_json::Value| {
         west.put_dataplane("backend-1", "backend", networking);
@@ -173,7 +173,7 @@ fn an_application_listens_where_its_dataplane_says_and_by_default_beside_the_pro
 
 /// A Kuma 2.14.3 proxy with an explicit outbound to port 8080 sends `8080` in the SNI, whatever the port's name is.
 #[test]
-fn a_port_is_also_known_by_its_number_unless_another_is_named_so() {
+fn port_is_also_known_by_its_number_unless_another_is_named_so() {
     let (_, mut west) = demo();
     let ports = json!([{"name": "http", "port": 8080}, {"name": "8080", "port": 9090}, {"port": 7070},
         {"name": "again", "port": 9090, "appProtocol": "http"}]);
@@ -199,7 +199,7 @@ fn a_port_is_also_known_by_its_number_unless_another_is_named_so() {
 }
 
 #[test]
-fn the_backend_takes_who_is_permitted() {
+fn backend_inbound_accepts_only_permitted_callers() {
     let (_, mut west) = demo();
     let plan = west.plan("backend-1");
     assert_eq!(plan.warnings, Vec::<String>::new());
@@ -246,7 +246,7 @@ fn the_backend_takes_who_is_permitted() {
 }
 
 #[test]
-fn a_permission_changes_routes_and_nothing_else() {
+fn permission_changes_routes_and_nothing_else() {
     let (mut east, mut west) = demo();
     let encoder = Encoder::default();
     let before = west.snapshot("backend-1", &encoder);
@@ -264,7 +264,7 @@ fn a_permission_changes_routes_and_nothing_else() {
 }
 
 #[test]
-fn a_route_policy_brings_clusters_and_leaves_listeners_alone() {
+fn route_policy_brings_clusters_and_leaves_listeners_alone() {
     let (mut east, _) = demo();
     let encoder = Encoder::default();
     let before = east.snapshot("frontend-1", &encoder);
@@ -373,7 +373,7 @@ fn matches_and_filters_become_routes_in_order() {
 }
 
 #[test]
-fn what_is_not_there_is_answered_with_500() {
+fn missing_backend_gets_its_share_of_500_responses() {
     let (mut east, _) = demo();
     put_route(
         &mut east,
@@ -400,7 +400,7 @@ fn what_is_not_there_is_answered_with_500() {
 }
 
 #[test]
-fn huge_weights_are_scaled_to_what_envoy_counts_with() {
+fn huge_weights_are_scaled_to_fit_u32() {
     let (mut east, _) = demo();
     // Validation refuses these weights, but another control plane might still send them.
     let backends = [backend("west", u32::MAX), backend("east", u32::MAX), backend("east", 1)];

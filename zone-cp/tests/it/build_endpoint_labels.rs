@@ -86,7 +86,7 @@ fn only_a_proxy_whose_policy_reads_labels_gets_them() {
 }
 
 #[test]
-fn a_new_label_of_an_instance_sends_nothing_to_its_callers() {
+fn new_label_of_an_instance_sends_nothing_to_its_callers() {
     let ((mut zone, [callers, _]), encoder) = (callers(), Encoder::default());
     let before = callers.map(|proxy| endpoints(&mut zone, proxy, &encoder).version.clone());
     add_labels(&mut zone, Kind::Dataplane, "backend-1", label_map([("version", "new")]));

@@ -56,7 +56,7 @@ fn servers(cluster: &Cluster) -> Vec<(u32, String, Option<&str>)> {
 }
 
 #[test]
-fn a_sidecar_calls_the_egress_of_its_zone() {
+fn sidecar_calls_the_egress_of_its_zone() {
     let mut zone = zone(true, api(json!({})));
     let plan = zone.plan("frontend-1");
     assert_eq!(plan.warnings, Vec::<String>::new());
@@ -72,7 +72,7 @@ fn a_sidecar_calls_the_egress_of_its_zone() {
 }
 
 #[test]
-fn without_an_egress_calls_fail_and_the_reason_is_told() {
+fn missing_egress_gives_no_endpoints_and_a_warning() {
     let mut zone = zone(false, api(json!({})));
     let empty = |plan: &Plan| plan.clusters.contains_key(API) && plan.endpoints[API].is_empty();
     let plan = zone.plan("frontend-1");
@@ -90,7 +90,7 @@ fn without_an_egress_calls_fail_and_the_reason_is_told() {
 }
 
 #[test]
-fn an_egress_without_identity_lets_nobody_through() {
+fn egress_without_identity_lets_nobody_through() {
     let mut zone = zone(true, api(json!({})));
     zone.svids.remove_mut(&ProxyId::new(MESH, "zone-egress"));
     let plan = zone.plan("zone-egress");
@@ -98,7 +98,7 @@ fn an_egress_without_identity_lets_nobody_through() {
 }
 
 #[test]
-fn an_egress_asks_for_permission_and_names_the_server() {
+fn egress_enforces_permissions_and_sets_the_servers_host_and_sni() {
     let endpoints = json!([
         {"address": "api.example.test", "port": 443}, {"address": "192.0.2.7", "port": 443, "priority": 9},
         {"address": "Other.example.test.", "port": 8443, "priority": 3}]);
@@ -145,7 +145,7 @@ fn an_egress_asks_for_permission_and_names_the_server() {
 }
 
 #[test]
-fn what_keeps_an_egress_from_a_server_is_told() {
+fn unusable_external_service_gets_a_warning_at_the_egress() {
     let secured = |with: Value| json!({"tls": {"enabled": true, "verification": with}});
     let secret = json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": "ca"}});
     for (service, says) in [
@@ -173,7 +173,7 @@ fn what_keeps_an_egress_from_a_server_is_told() {
 }
 
 #[test]
-fn a_certificate_in_a_secret_is_followed() {
+fn egress_is_rebuilt_when_its_certificate_secret_changes() {
     let secret = |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
     let verification = json!({"caCert": secret("ca"), "clientCert": secret("ca"), "clientKey": secret("key"), "mode": "SkipSAN"});
     let mut zone = zone(true, api(json!({"tls": {"enabled": true, "verification": verification}})));
@@ -191,7 +191,7 @@ fn a_certificate_in_a_secret_is_followed() {
 }
 
 #[test]
-fn an_egress_that_moves_concerns_those_who_call_outside() {
+fn egress_address_change_rebuilds_only_external_callers() {
     let mut zone = zone(true, api(json!({})));
     let first = zone.world();
     zone.put_egress("127.0.1.31", 10002);
@@ -208,7 +208,7 @@ fn an_egress_that_moves_concerns_those_who_call_outside() {
 }
 
 #[test]
-fn the_examples_of_the_documentation_can_be_applied() {
+fn examples_of_the_documentation_can_be_applied() {
     let page = include_str!("../../../docs/guides/call-services.md");
     let section = page
         .split("\n## ")
@@ -226,7 +226,7 @@ fn the_examples_of_the_documentation_can_be_applied() {
 }
 
 #[test]
-fn it_has_a_virtual_ip_of_its_own_range_and_a_name() {
+fn external_service_gets_a_hostname_and_a_virtual_ip_of_its_own_range() {
     let mut zone = zone(true, api(json!({})));
     for (name, spec) in hostname_generator::defaults(true) {
         zone.put_at(Kind::HostnameGenerator, "", name, Default::default(), spec, None);
@@ -251,7 +251,7 @@ fn it_has_a_virtual_ip_of_its_own_range_and_a_name() {
 }
 
 #[test]
-fn a_service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
+fn service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
     let mut east = zone(true, api(json!({})));
     east.put_pinned("api", "west", api(json!({})));
     let closed = |zone: &mut Zone, why: &str| {
@@ -297,7 +297,7 @@ fn a_service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
 
 /// The zone's Helm chart runs proxies that are both ingress and egress.
 #[test]
-fn a_proxy_that_is_ingress_and_egress_passes_a_pinned_service_from_one_to_the_other() {
+fn proxy_that_is_ingress_and_egress_passes_a_pinned_service_from_one_to_the_other() {
     let mut west = west(&Addresses::default());
     west.put_pinned("api", "west", api(json!({})));
     west.put_egress("127.0.2.30", 10002);
@@ -324,7 +324,7 @@ fn a_proxy_that_is_ingress_and_egress_passes_a_pinned_service_from_one_to_the_ot
 /// Only the egress connects to the external servers, so it applies the connection limits. The caller decides how long a call may take, so
 /// the egress must not use a shorter timeout.
 #[test]
-fn an_egress_limits_its_connections_and_leaves_calls_to_their_callers() {
+fn egress_limits_connections_and_leaves_timeouts_to_the_caller() {
     let mut zone = zone(true, api(json!({})));
     for name in ["mesh-timeout-all-default", "mesh-timeout-to-all-default"] {
         zone.delete_policy(Kind::MeshTimeout, name);

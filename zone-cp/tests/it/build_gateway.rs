@@ -39,7 +39,7 @@ fn only_a_proxy_with_a_token_for_the_workload_gets_a_private_key() {
 }
 
 #[test]
-fn a_new_certificate_wakes_the_gateway_alone_and_changes_only_its_secret() {
+fn new_certificate_wakes_the_gateway_alone_and_changes_only_its_secret() {
     let (ca, encoder) = (PublicCa::new(), Encoder::default());
     let mut zone = zone(&ca);
     let before = zone.world();
@@ -71,7 +71,7 @@ fn tried(plan: &Plan, host: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_more_specific_host_name_counts_then_the_longer_path_then_the_policy() {
+fn more_specific_host_name_counts_then_the_longer_path_then_the_policy() {
     let mut zone = zone(&PublicCa::new());
     let listener = |name, hostname| json!({"name": name, "port": 80, "protocol": "HTTP", "hostname": hostname});
     zone.put_gateway(json!({"listeners": [listener("http", None), listener("own", Some("own.shop.test"))]}));
@@ -112,7 +112,7 @@ fn ten_times_the_hosts_give_ten_times_the_routes() {
 }
 
 #[test]
-fn a_backend_follows_the_sidecars_of_its_endpoints() {
+fn backend_uses_mtls_only_for_endpoints_with_a_sidecar() {
     let (mut zone, encoder) = (zone(&PublicCa::new()), Encoder::default());
     let endpoints = json!([{"address": "10.0.0.20", "port": 80, "dataplane": "db-0"}, {"address": "10.0.0.21", "port": 80}]);
     let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP"}]);

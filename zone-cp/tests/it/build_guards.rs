@@ -238,7 +238,7 @@ fn no_route_runs_without_its_guards_in_any_order_of_builds_and_changes() {
 }
 
 #[test]
-fn a_change_of_tokens_or_keys_replaces_no_listener() {
+fn change_of_tokens_or_keys_replaces_no_listener() {
     let (mut zone, encoder) = (zone(), Encoder::default());
     let mut listeners = |tokens, keys: &str| {
         Setup {
@@ -258,7 +258,7 @@ fn a_change_of_tokens_or_keys_replaces_no_listener() {
 }
 
 #[test]
-fn a_patch_finds_guarded_routes_by_their_plain_name() {
+fn patch_finds_guarded_routes_by_their_plain_name() {
     let mut zone = zone();
     let setup = Setup {
         tokens: Tokens::Required,

@@ -47,7 +47,7 @@ fn left_out(plan: &Plan) -> Vec<&String> {
 }
 
 #[test]
-fn prometheus_asks_the_program_through_envoy() {
+fn prometheus_backend_adds_an_envoy_listener_for_metrics() {
     let sidecar = json!({"includeUnused": true});
     let applications = json!([{"name": "web", "port": 8080}, {"port": 1, "address": "10.0.0.1", "path": "/m"}]);
     let backends = json!([
@@ -81,7 +81,7 @@ fn prometheus_asks_the_program_through_envoy() {
 }
 
 #[test]
-fn what_should_be_protected_is_never_told_in_plain_text() {
+fn metrics_that_need_tls_are_never_served_in_plain_text() {
     let with = |mode: &str| json!({"backends": [prometheus(json!({"tls": {"mode": mode}}))]});
     let mut zone = zone(with("ProvidedTLS"));
     let plan = zone.plan("frontend-1");
@@ -106,7 +106,7 @@ fn what_should_be_protected_is_never_told_in_plain_text() {
 }
 
 #[test]
-fn a_port_that_is_taken_stays_the_applications() {
+fn metrics_listener_does_not_take_an_application_port() {
     let mut zone = zone(json!({"backends": [prometheus(json!({"port": 8080})), prometheus(json!({}))]}));
     let plan = zone.plan("frontend-1");
     assert_eq!(names(&plan), ["system_meshmetric_prometheus_default-backend"]);

@@ -111,7 +111,7 @@ fn waiting(snapshot: &ProxySnapshot) -> [Vec<String>; 2] {
 }
 
 #[test]
-fn only_addresses_of_the_mesh_wait_until_there_are_many() {
+fn only_mesh_addresses_are_on_demand_and_many_become_ranges() {
     let mut zone = zone("/run/web");
     put_service(&mut zone, "cart", "10.96.3.7", false);
     put_service(&mut zone, "db-0", "10.244.1.5", true);
@@ -140,7 +140,7 @@ fn only_addresses_of_the_mesh_wait_until_there_are_many() {
 }
 
 #[test]
-fn the_address_of_a_pod_serves_all_its_headless_services() {
+fn pod_address_serves_all_its_headless_services() {
     let mut zone = zone("/run/web");
     for (name, port) in [("a", 80), ("b", 9090), ("c", 80)] {
         put_service_at(&mut zone, name, ("10.244.1.5", port), true);
@@ -186,7 +186,7 @@ fn in_a_closed_mesh_a_sidecar_calls_only_what_it_lists() {
 }
 
 #[test]
-fn a_change_concerns_only_a_sidecar_that_holds_what_it_touches() {
+fn change_rebuilds_only_sidecars_that_hold_the_changed_service() {
     let mut zone = zone("/run/web");
     for number in 0..300 {
         put_service(
@@ -258,7 +258,7 @@ fn store(ops: Vec<Op>, zone: &mut Zone) {
 }
 
 #[test]
-fn an_unreadable_record_of_calls_stays_until_it_has_expired() {
+fn unreadable_record_of_calls_stays_until_it_has_expired() {
     let (mut zone, name) = (zone("/run/web"), "ursa-called-9d7c4d446fc58294");
     let stored = |zone: &Zone| ursa_state::records::get(zone.view(), name).cloned();
     remember(&mut zone, "web", "cart", 100);
@@ -277,7 +277,7 @@ fn an_unreadable_record_of_calls_stays_until_it_has_expired() {
 }
 
 #[test]
-fn a_service_is_forgotten_thirty_days_after_its_last_call() {
+fn service_is_forgotten_thirty_days_after_its_last_call() {
     let mut zone = zone("/run/web");
     put_service(&mut zone, "cart", "10.96.3.7", false);
     put_service(&mut zone, "stock", "10.96.3.8", false);
@@ -292,7 +292,7 @@ fn a_service_is_forgotten_thirty_days_after_its_last_call() {
 }
 
 #[test]
-fn a_sidecar_with_a_patch_or_a_list_gets_all_that_it_may_call() {
+fn sidecar_with_a_patch_or_a_list_gets_all_that_it_may_call() {
     let mut patched = zone("/run/web");
     let remove = json!([{"cluster": {"operation": "Remove", "match": {"name": "nothing"}}}]);
     patched.put_policy(Kind::MeshProxyPatch, "patch", json!({"default": {"appendModifications": remove}}));
@@ -306,7 +306,7 @@ fn a_sidecar_with_a_patch_or_a_list_gets_all_that_it_may_call() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_takes_the_waiting_chain_with_each_mode_of_passthrough() {
+async fn envoy_accepts_the_on_demand_chain_with_each_passthrough_mode() {
     let Some(binary) = binary() else { return };
     let (dir, ads) = (tempfile::tempdir().unwrap(), Ads::start().await);
     let mut zone = zone(dir.path().to_str().unwrap());

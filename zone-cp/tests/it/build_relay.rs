@@ -51,7 +51,7 @@ fn settings(plan: &Plan) -> Value {
 }
 
 #[test]
-fn a_relay_has_one_chain_for_each_of_100_hidden_zones_and_none_for_their_services() {
+fn relay_has_one_chain_for_each_of_100_hidden_zones_and_none_for_their_services() {
     let mut hub = zone("hub", None);
     assert!(hub.plan("ingress").listeners.is_empty(), "without hidden zones it relays nothing");
     let names: Vec<String> = (0..100).map(|number| format!("shop-{number}")).collect();
@@ -112,7 +112,7 @@ fn published_relays(zone: &mut Zone) -> Vec<String> {
 }
 
 #[test]
-fn a_hidden_zone_publishes_and_dials_only_a_usable_relay() {
+fn hidden_zone_publishes_and_dials_only_a_usable_relay() {
     let mut shop = zone("shop", Some("hub"));
     let problem = |shop: &mut Zone| settings(&shop.plan("ingress"))["problem"].as_str().unwrap_or_default().to_owned();
     assert!(problem(&mut shop).contains("is no zone with an ingress address"));

@@ -88,7 +88,7 @@ fn every_instance_gets_the_same_share_whatever_the_number_of_ingresses() {
 }
 
 #[test]
-fn the_instances_of_a_large_service_take_turns_unless_requests_are_hashed() {
+fn instances_of_a_large_service_take_turns_unless_requests_are_hashed() {
     let mut zone = east(&Addresses::default());
     let ids = Vec::from_iter((0..1000).map(|n| format!("{n:03}")));
     let mut lanes = |count: usize, balancer: &str| {
@@ -110,7 +110,7 @@ fn the_instances_of_a_large_service_take_turns_unless_requests_are_hashed() {
 }
 
 #[test]
-fn the_ordinary_name_of_a_joined_service_never_fails_over_to_an_excluded_zone() {
+fn ordinary_name_of_a_joined_service_never_fails_over_to_an_excluded_zone() {
     let mut zone = east(&Addresses::default());
     put_zone(&mut zone, "west", None, &[]);
     put_zone(&mut zone, "lab", None, &["127.0.3.1"]);
@@ -150,7 +150,7 @@ fn the_ordinary_name_of_a_joined_service_never_fails_over_to_an_excluded_zone() 
 }
 
 #[test]
-fn a_list_of_instances_that_cannot_be_read_leaves_the_zone_callable() {
+fn list_of_instances_that_cannot_be_read_leaves_the_zone_callable() {
     for ids in ["aaab", "AAABBB", "a.abbb"] {
         let mut zone = east(&Addresses::default());
         put_zone(&mut zone, "west", Some(ids), &[]);
@@ -163,7 +163,7 @@ fn a_list_of_instances_that_cannot_be_read_leaves_the_zone_callable() {
 }
 
 #[test]
-fn an_egress_in_a_cluster_is_expected_with_the_identity_of_its_pod() {
+fn kubernetes_egress_is_verified_by_its_pods_spiffe_id() {
     let mut zone = east(&Addresses::default());
     // The MeshIdentity sets no `spiffeID`, so the path of a Pod's SPIFFE ID consists of its namespace and ServiceAccount.
     let bundled = json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}});

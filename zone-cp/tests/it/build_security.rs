@@ -23,7 +23,7 @@ use ursa_zone_envoy::{
 use ursa_zone_world::proxy::ProxyId;
 
 #[test]
-fn a_remote_service_without_known_identities_is_not_spoken_to() {
+fn remote_service_without_known_identities_gets_no_endpoints() {
     let (mut east, _) = demo();
     let ports = json!([{"name": "http", "port": 8080, "targetPort": 8080, "appProtocol": "http"}]);
     east.put_service("backend", "west", ports.clone(), &[], true);
@@ -63,7 +63,7 @@ fn a_remote_service_without_known_identities_is_not_spoken_to() {
 }
 
 #[test]
-fn a_local_service_is_spoken_to_with_tls_once_all_of_it_is_ready() {
+fn local_service_is_called_with_tls_once_all_its_proxies_are_ready() {
     let (mut east, _) = demo();
     put_route(
         &mut east,
@@ -90,7 +90,7 @@ fn a_local_service_is_spoken_to_with_tls_once_all_of_it_is_ready() {
 }
 
 #[test]
-fn inbounds_are_plain_without_identity_and_closed_while_one_is_missing() {
+fn inbounds_are_plain_without_a_mesh_identity_and_closed_without_a_certificate() {
     let (_, mut west) = demo();
     let mut plain = Zone::clone(&west);
     plain.svids = Default::default();
@@ -140,7 +140,7 @@ fn bundled(with: Value) -> Value {
 }
 
 #[test]
-fn a_proxy_whose_identity_cannot_issue_is_closed_and_told_why() {
+fn proxy_whose_identity_cannot_issue_has_closed_inbounds_and_a_warning() {
     let secret = |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
     let own = |cert: &str, key: &str| bundled(json!({"ca": {"certificate": secret(cert), "privateKey": secret(key)}}));
     let file = json!({"type": "File", "file": {"path": "/etc/ursa/mesh.key"}});
@@ -200,7 +200,7 @@ fn a_proxy_whose_identity_cannot_issue_is_closed_and_told_why() {
 }
 
 #[test]
-fn a_trust_without_a_root_is_reported() {
+fn trust_without_a_root_is_reported() {
     let (_, mut west) = demo();
     let issuing = COMPANY.0.split_inclusive("-----END CERTIFICATE-----").nth(1).unwrap();
     west.put_trust_in("north", issuing);
@@ -217,7 +217,7 @@ fn a_trust_without_a_root_is_reported() {
 /// Shows that a real Envoy accepts a certificate chain only if the chain's root is in the trust bundle, as [`TrustedCa::is_root`] says.
 #[allow(clippy::disallowed_methods)] // a test's own application
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_real_envoy_believes_a_ca_below_others_by_their_root_alone() {
+async fn envoy_trusts_an_intermediate_ca_only_through_its_root() {
     let Some(binary) = binary() else { return };
     let a = free_addresses();
     let listener = tokio::net::TcpListener::bind((a.backend_east.as_str(), a.app_port)).await.unwrap();
@@ -263,7 +263,7 @@ async fn a_real_envoy_believes_a_ca_below_others_by_their_root_alone() {
 }
 
 #[test]
-fn an_authority_that_is_no_certificate_is_left_out_alone() {
+fn invalid_trust_bundle_is_skipped_and_others_stay() {
     let (_, mut west) = demo();
     let rubbish = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     west.put(
@@ -359,7 +359,7 @@ fn listeners_never_share_a_socket() {
 }
 
 #[test]
-fn tcp_is_guarded_in_the_listener() {
+fn tcp_permissions_are_enforced_in_the_listener() {
     let (_, mut west) = demo();
     west.put_dataplane(
         "db-1",
@@ -415,7 +415,7 @@ fn callers_may_have_timeouts_of_their_own() {
 }
 
 #[test]
-fn keys_are_not_shown_and_certificates_change_only_their_secret() {
+fn private_keys_are_not_printed_and_renewal_changes_only_the_secret() {
     let (_, mut west) = demo();
     let encoder = Encoder::default();
     let before = west.snapshot("backend-1", &encoder);
@@ -461,7 +461,7 @@ fn equal_worlds_give_equal_versions_and_share_bytes() {
 }
 
 #[test]
-fn names_stand_for_the_addresses_they_were_resolved_to() {
+fn hostnames_are_replaced_by_their_resolved_addresses() {
     let (mut east, mut west) = demo();
     let inbound = json!([{"port": 8080, "servicePort": 18080, "serviceAddress": "127.0.2.10", "name": "http", "protocol": "http"}]);
     west.put_dataplane("backend-1", "backend", json!({"address": "backend.test", "inbound": inbound}));

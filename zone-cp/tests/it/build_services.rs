@@ -74,7 +74,7 @@ fn only_an_endpoint_without_a_sidecar_is_called_in_plain_text() {
 }
 
 #[test]
-fn a_pod_that_is_not_ready_gets_calls_only_from_a_service_that_asks_for_it() {
+fn pod_that_is_not_ready_gets_calls_only_from_a_service_that_asks_for_it() {
     let listeners = zone([WELL, WELL]).plan("backend-1").listeners;
     let mut zone = zone([(NOT_READY, "true"), WELL]);
     set_plain(&mut zone, &[]);

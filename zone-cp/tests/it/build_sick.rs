@@ -44,7 +44,7 @@ pub fn cluster(zone: &mut Zone) -> Cluster {
 }
 
 #[test]
-fn a_sick_instance_gets_calls_only_if_nobody_better_is_left() {
+fn unhealthy_instance_gets_calls_only_as_a_last_resort() {
     for (faults, alone, with_other_zone) in [
         ([WELL, WELL], "12", "12"),
         ([STOPPED, WELL], "2", "2"),
@@ -65,7 +65,7 @@ fn a_sick_instance_gets_calls_only_if_nobody_better_is_left() {
 }
 
 #[test]
-fn a_sick_instance_is_a_reserve_only_for_callers_that_retry() {
+fn unhealthy_instance_is_a_fallback_only_for_callers_that_retry() {
     let mut zone = zone([STOPPED, WELL]);
     for (kind, name, spec) in ursa_policy::defaults::initial_policies("default", &[]) {
         zone.put_policy(kind, &name, spec);
@@ -84,13 +84,13 @@ fn a_sick_instance_is_a_reserve_only_for_callers_that_retry() {
 }
 
 #[test]
-fn a_fault_changes_no_listener_of_its_proxy() {
+fn reported_fault_changes_no_listener_of_its_proxy() {
     let listeners = |fault| zone([fault, WELL]).plan("backend-1").listeners;
     assert_eq!(listeners(STOPPED), listeners(DISCONNECTED));
 }
 
 #[test]
-fn a_caller_watches_its_own_zone_unless_a_policy_says_otherwise() {
+fn local_endpoints_get_failure_detection_unless_a_policy_overrides_it() {
     let mut zone = zone([WELL, WELL]);
     let sent = cluster(&mut zone);
     assert!(sent.upstream_connection_options.unwrap().tcp_keepalive.is_some());
@@ -110,7 +110,7 @@ fn a_caller_watches_its_own_zone_unless_a_policy_says_otherwise() {
 }
 
 #[test]
-fn a_tcp_check_gets_a_certificate_only_if_it_has_a_payload() {
+fn tcp_check_gets_a_certificate_only_if_it_has_a_payload() {
     use envoy_types::pb::envoy::config::core::v3::transport_socket::ConfigType;
     let mut zone = zone([WELL, WELL]);
     let mut checked = |tcp| {

@@ -80,7 +80,7 @@ fn versions(snapshot: &ProxySnapshot) -> BTreeMap<(XdsType, Name), Arc<str>> {
 }
 
 #[test]
-fn only_uncalled_ports_of_a_large_zone_that_no_policy_names_lack_clusters() {
+fn large_zone_ingress_omits_clusters_only_for_uncalled_ports_without_policies() {
     let small = zone(100).world();
     assert_eq!(versions(&build(&small, called(0))), versions(&build(&small, None)));
     let mut zone = zone(101);
@@ -136,7 +136,7 @@ fn accept_all(machine: &mut Machine, event: Event) -> usize {
 }
 
 #[test]
-fn a_new_instance_sends_its_table_and_the_endpoints_of_a_called_port() {
+fn new_instance_sends_its_table_and_the_endpoints_of_a_called_port() {
     let (mut zone, mut machine) = (zone(101), Machine::new());
     let mut world = zone.world();
     let mut snapshot = Arc::new(build(&world, called(70)));

@@ -138,7 +138,7 @@ fn policy() -> impl Strategy<Value = Policy> {
 }
 
 #[test]
-fn a_namespace_changes_no_call_between_other_namespaces() {
+fn namespace_changes_no_call_between_other_namespaces() {
     let (alone, with_tenant) = (plans(&mut zone(false)), zone(true));
     let policies = prop::collection::vec((policy(), prop::sample::select(targets()), prop::sample::select(&ZONES[..])), 8);
     let (mut runner, mut producers) = (TestRunner::deterministic(), 0);
@@ -186,7 +186,7 @@ fn a_namespace_changes_no_call_between_other_namespaces() {
 }
 
 #[test]
-fn a_namespace_configures_the_calls_to_its_own_service_from_everywhere() {
+fn namespace_configures_the_calls_to_its_own_service_from_everywhere() {
     let mut zone = zone(true);
     let timeout = json!({"to": [{"targetRef": targets()[1], "default": {"connectionTimeout": "77s"}}]});
     let producer = label_map([(labels::POLICY_ROLE, role::PRODUCER)]);
@@ -204,7 +204,7 @@ fn a_namespace_configures_the_calls_to_its_own_service_from_everywhere() {
 }
 
 #[test]
-fn a_namespace_creates_log_files_only_in_its_own_pods() {
+fn namespace_creates_log_files_only_in_its_own_pods() {
     for (path, expected) in [("/tmp/access.log", [false, true]), ("/dev/stdout", [true, true])] {
         let mut zone = zone(false);
         let before = plans(&mut zone);

@@ -102,7 +102,7 @@ fn every_service_has_a_listener_at_its_virtual_ip_and_a_name() {
 /// In this test, connections are not redirected to the proxy. Instead the virtual IPs of the services are assigned to the proxy's machine,
 /// and the proxy listens on them.
 #[test]
-fn a_proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
+fn proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
     let mut zone = east(&Addresses::default());
     let outbounds = |plan: &Plan| {
         let outbounds = [BACKEND_EAST, BACKEND_WEST].into_iter().filter_map(|name| plan.listeners.get(name));
@@ -134,7 +134,7 @@ fn a_proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
 /// A proxy without `reachableBackends` gets one shared set of outbounds for all services. That set must equal the outbounds of a proxy that
 /// lists every service in `reachableBackends`.
 #[test]
-fn all_services_are_the_same_as_each_of_them() {
+fn shared_outbounds_equal_listing_every_service() {
     let every = json!({"reachableBackends": {"refs": [
         {"kind": "MeshService", "labels": {labels::ZONE: "east"}},
         {"kind": "MeshService", "labels": {labels::ZONE: "west"}}]}});
@@ -149,7 +149,7 @@ fn all_services_are_the_same_as_each_of_them() {
 }
 
 #[test]
-fn only_reachable_backends_are_there_if_some_are_named() {
+fn reachable_backends_limit_the_outbounds() {
     let to_west = json!({"reachableBackends": {"refs": [{"kind": "MeshService", "labels": {labels::ZONE: "west"}}]}});
     let mut zone = redirected(to_west);
     let plan = zone.plan("frontend-1");
@@ -160,7 +160,7 @@ fn only_reachable_backends_are_there_if_some_are_named() {
 }
 
 #[test]
-fn a_passthrough_policy_decides_what_leaves_the_mesh() {
+fn passthrough_policy_decides_what_leaves_the_mesh() {
     let mut zone = redirected(json!({}));
     let mut with = |conf: Value| {
         zone.put_policy(Kind::MeshPassthrough, "out", json!({"default": conf}));
@@ -179,7 +179,7 @@ fn a_passthrough_policy_decides_what_leaves_the_mesh() {
 
 /// A proxy without inbounds, such as a job or a queue consumer, only calls others.
 #[test]
-fn policies_hold_for_a_proxy_without_inbounds() {
+fn policies_apply_to_a_proxy_without_inbounds() {
     let mut zone = redirected(json!({}));
     let proxying = json!({"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"});
     zone.put_dataplane("job-1", "job", json!({"address": "198.18.0.20", "transparentProxying": proxying}));
@@ -193,7 +193,7 @@ fn policies_hold_for_a_proxy_without_inbounds() {
 /// Tests connections to ports for which the Dataplane declares no inbound, such as port 22. The machine redirects all IPv4 and IPv6 traffic
 /// to the proxy.
 #[test]
-fn other_ports_are_closed_only_where_inbounds_ask_for_tls() {
+fn undeclared_ports_are_closed_only_if_inbounds_require_mtls() {
     let leads_to = |plan: &Plan| {
         let members = ["ipv4", "ipv6"].map(|family| {
             let listener = &plan.listeners[&format!("self_transparentproxy_passthrough_inbound_{family}")];
@@ -234,7 +234,7 @@ fn other_ports_are_closed_only_where_inbounds_ask_for_tls() {
 
 /// The Dataplane belongs to a third-party gateway, such as Kong or nginx.
 #[test]
-fn a_delegated_gateway_calls_services_and_takes_its_own_callers() {
+fn delegated_gateway_calls_services_and_passes_inbound_traffic_through() {
     let mut zone = redirected(json!({}));
     let proxying = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"});
     let outbound = json!([{"port": 20001, "backendRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "port": 8080}}]);
@@ -287,7 +287,7 @@ fn without_redirection_nothing_is_called_by_name() {
 }
 
 #[test]
-fn a_rule_of_a_route_has_its_own_timeout() {
+fn rule_of_a_route_has_its_own_timeout() {
     use ursa_zone_envoy::plan::route::Action;
     let mut zone = redirected(json!({}));
     let rules = json!([{"matches": [{"path": {"type": "Exact", "value": "/slow"}}], "default": {"requestTimeout": "90s"}}]);
@@ -302,7 +302,7 @@ fn a_rule_of_a_route_has_its_own_timeout() {
 }
 
 #[test]
-fn a_collector_with_a_name_of_the_mesh_is_called_like_a_service() {
+fn collector_with_a_name_of_the_mesh_is_called_like_a_service() {
     let plan = |address: &str, port: u16| {
         let mut zone = redirected(json!({}));
         let named = [(labels::DISPLAY_NAME.to_owned(), "otel".to_owned())];

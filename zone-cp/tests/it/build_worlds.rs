@@ -131,7 +131,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_plan_is_whole_and_everything_encodes(zone in any_zone()) {
+    fn every_plan_is_consistent_and_encodes(zone in any_zone()) {
         let mut zone = zone;
         let world = zone.world();
         for proxy in PROXIES {
@@ -150,7 +150,7 @@ proptest! {
     }
 
     #[test]
-    fn a_shared_encoder_gives_what_a_fresh_one_gives(zone in any_zone(), order in Just(PROXIES).prop_shuffle()) {
+    fn shared_encoder_output_equals_a_fresh_encoders(zone in any_zone(), order in Just(PROXIES).prop_shuffle()) {
         let mut zone = zone;
         let (world, encoder) = (zone.world(), Encoder::default());
         for proxy in order {
@@ -210,7 +210,7 @@ proptest! {
 
     /// Checks with a full build that every skipped rebuild would have given the same configuration.
     #[test]
-    fn what_a_build_did_not_read_changes_nothing(
+    fn skipped_rebuild_would_have_given_the_same_config(
         zone in any_zone(),
         other in any_zone(),
         changes in prop::collection::vec((prop::bool::weighted(0.8), any::<usize>()), 1..3),
@@ -259,7 +259,7 @@ proptest! {
     }
 
     #[test]
-    fn endpoints_alone_give_what_a_whole_build_gives(zone in any_zone(), other in any_zone(), from in any::<usize>(), to in 0..PROXIES.len()) {
+    fn endpoint_only_build_equals_a_full_build(zone in any_zone(), other in any_zone(), from in any::<usize>(), to in 0..PROXIES.len()) {
         let (mut zone, mut other) = (zone, other);
         let (first, encoder) = (zone.world(), Encoder::default());
         let before = PROXIES.map(|name| build_tracked(&first, &ProxyId::new(MESH, name), &encoder));
@@ -283,7 +283,7 @@ proptest! {
 }
 
 #[test]
-fn the_endpoints_of_a_sidecar_are_made_alone_unless_its_warnings_change() {
+fn endpoint_only_build_is_used_unless_warnings_change() {
     let outbound = json!([{"port": 20001, "backendRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "port": 8080}}]);
     let named = json!({"address": "10.0.0.2", "outbound": outbound});
     let by_name = json!({"address": "10.0.0.2", "transparentProxying": {"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"}});
@@ -310,7 +310,7 @@ fn the_endpoints_of_a_sidecar_are_made_alone_unless_its_warnings_change() {
 }
 
 #[test]
-fn a_change_concerns_those_that_read_it() {
+fn change_rebuilds_only_the_proxies_that_read_it() {
     let mut zone = crate::support::east(&crate::support::Addresses::default());
     let inbound = json!([{"port": 8080, "servicePort": 18080, "name": "http", "protocol": "http"}]);
     let ports = json!([{"name": "http", "port": 8080, "targetPort": 8080, "appProtocol": "http"}]);
@@ -402,7 +402,7 @@ fn a_change_concerns_those_that_read_it() {
 
 /// The frontend of east calls the backends of west and north, each behind an ingress. East has a backend too.
 #[test]
-fn ingresses_that_do_not_answer_are_called_last() {
+fn unresponsive_ingresses_get_the_lowest_priority() {
     let mut zone = crate::support::east(&crate::support::Addresses::default());
     let ports = json!([{"name": "http", "port": 8080, "targetPort": 8080, "appProtocol": "http"}]);
     zone.put_service("backend", "north", ports, &[crate::support::spiffe_id("north", "backend")], true);
@@ -475,7 +475,7 @@ fn ingresses_that_do_not_answer_are_called_last() {
 }
 
 #[test]
-fn an_outbound_is_made_again_only_when_what_it_was_made_from_changes() {
+fn outbound_is_rebuilt_only_when_its_inputs_change() {
     let mut zone = crate::support::east(&crate::support::Addresses::default());
     let outbound =
         json!([{"port": 20001, "backendRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}, "port": 8080}}]);

@@ -145,7 +145,7 @@ fn identity(selects: Value) -> Op {
 }
 
 #[test]
-fn a_service_comes_from_its_proxies() {
+fn mesh_service_is_generated_from_its_dataplanes() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), backend("backend-2", "127.0.2.11")]);
     assert!(z.settle(Timestamp(5)) <= 2);
@@ -196,7 +196,7 @@ fn instances_on_one_machine_need_a_port_each_and_are_found_by_name() {
 }
 
 #[test]
-fn a_service_that_a_user_wrote_gets_what_a_generated_one_has() {
+fn user_written_service_gets_the_same_derived_fields() {
     let mut z = Zone::new();
     let ports = json!([{"name": "web", "port": 80, "targetPort": 8080, "appProtocol": "http"}]);
     let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "backend"}}}, "ports": ports});
@@ -216,7 +216,7 @@ fn a_service_that_a_user_wrote_gets_what_a_generated_one_has() {
 }
 
 #[test]
-fn a_service_that_a_user_wrote_keeps_its_service_tags() {
+fn service_that_a_user_wrote_keeps_its_service_tags() {
     let mut z = Zone::new();
     let tag = json!({"type": "ServiceTag", "value": "backend"});
     let spec = json!({"selector": {"dataplaneRef": {"name": "backend-1"}}, "ports": [{"port": 8080}], "identities": [tag]});
@@ -229,7 +229,7 @@ fn a_service_that_a_user_wrote_keeps_its_service_tags() {
 }
 
 #[test]
-fn an_identity_gives_ca_trust_ids_and_tls() {
+fn mesh_identity_generates_ca_trust_spiffe_ids_and_tls_status() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);
     z.settle(Timestamp(5));
@@ -278,7 +278,7 @@ fn key_certificate_and_trust_of_a_new_ca_are_one_changeset() {
 }
 
 #[test]
-fn the_ca_stays_when_its_identity_is_gone() {
+fn ca_stays_when_its_identity_is_gone() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);
     z.settle(Timestamp(5));
@@ -288,7 +288,7 @@ fn the_ca_stays_when_its_identity_is_gone() {
 }
 
 #[test]
-fn a_connected_ingress_publishes_its_address_and_a_hand_made_one_wins() {
+fn connected_ingress_publishes_its_address_unless_one_is_set_manually() {
     let mut z = Zone::new();
     let ingress = |name: &str| {
         dataplane(
@@ -345,7 +345,7 @@ fn a_connected_ingress_publishes_its_address_and_a_hand_made_one_wins() {
 }
 
 #[test]
-fn an_address_that_cannot_be_one_is_reported_and_not_published() {
+fn unusable_ingress_address_is_reported_and_not_published() {
     let mut z = Zone::new();
     z.apply(vec![dataplane(
         "zone-ingress",
@@ -367,7 +367,7 @@ fn an_address_that_cannot_be_one_is_reported_and_not_published() {
 }
 
 #[test]
-fn a_service_that_lost_its_proxies_becomes_unavailable_and_goes_after_the_grace() {
+fn service_without_proxies_becomes_unavailable_and_is_deleted_after_the_grace_period() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10")]);
     z.settle(Timestamp(1_000));
@@ -381,7 +381,7 @@ fn a_service_that_lost_its_proxies_becomes_unavailable_and_goes_after_the_grace(
 }
 
 #[test]
-fn a_service_that_lost_its_last_proxy_counts_none_on_machines_and_in_a_cluster() {
+fn service_counts_zero_proxies_after_losing_its_last_one() {
     let mut z = Zone::new();
     let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "backend"}}}, "ports": [{"port": 8080}]});
     let of_cluster = [
@@ -403,7 +403,7 @@ fn a_service_that_lost_its_last_proxy_counts_none_on_machines_and_in_a_cluster()
 }
 
 #[test]
-fn a_workload_that_is_no_label_is_reported() {
+fn invalid_workload_name_is_reported() {
     let mut z = Zone::new();
     z.apply(vec![dataplane(
         "x",
@@ -449,7 +449,7 @@ fn certificates_are_issued_to_connected_proxies_kept_and_renewed() {
 }
 
 #[test]
-fn a_renewal_that_fails_is_postponed_and_a_step_back_of_the_clock_is_survived() {
+fn renewal_that_fails_is_postponed_and_a_step_back_of_the_clock_is_survived() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);
     z.settle(Timestamp(5));
@@ -481,7 +481,7 @@ fn a_renewal_that_fails_is_postponed_and_a_step_back_of_the_clock_is_survived() 
 }
 
 #[test]
-fn a_changed_trust_domain_takes_no_trust_away() {
+fn changing_the_trust_domain_keeps_the_existing_trust() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);
     z.settle(Timestamp(5));
@@ -496,7 +496,7 @@ fn a_changed_trust_domain_takes_no_trust_away() {
 }
 
 #[test]
-fn a_trust_of_the_global_under_the_name_of_this_zone_s_is_left_alone_and_reported() {
+fn global_trust_with_a_conflicting_name_is_kept_and_reported() {
     const NAME: &str = "identity-fx89fx8cww447z7x";
     let ready = |z: &Zone| {
         let status = z.get(Kind::MeshIdentity, NAME).unwrap()["status"]["conditions"].clone();
@@ -557,7 +557,7 @@ fn a_trust_of_the_global_under_the_name_of_this_zone_s_is_left_alone_and_reporte
 }
 
 #[test]
-fn half_a_ca_is_reported_and_never_completed() {
+fn ca_with_a_missing_key_is_reported_and_not_regenerated() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);
     z.settle(Timestamp(5));

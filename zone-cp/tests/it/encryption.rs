@@ -44,7 +44,7 @@ async fn is_ready(port: u16) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_keys_of_a_zone_are_readable_nowhere_on_its_disk() {
+async fn keys_of_a_zone_are_readable_nowhere_on_its_disk() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let ports = [(); 3].map(|()| network::next_port());

@@ -41,7 +41,7 @@ impl Authorization for Judge {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sidecar_asks_a_service_of_the_mesh_and_fails_closed() {
+async fn sidecar_calls_the_authorization_service_and_fails_closed() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     // The authorization service is the frontend's application, so the mesh-wide policy also selects
@@ -127,7 +127,7 @@ pub(crate) fn judged(mut auth: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_route_of_a_gateway_asks_by_http() {
+async fn gateway_route_calls_an_http_authorization_service() {
     let Some(binary) = binary() else { return };
     let mut it = Edge::start(&binary).await;
     let (at, listeners) = (

@@ -65,7 +65,7 @@ async fn measure(title: &str, address: &str, odd: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement of a minute"]
-async fn least_request_beside_round_robin() {
+async fn measure_least_request_against_round_robin() {
     let Some(binary) = binary() else { return };
     let mut it = NewMesh::start(&binary, &["http"]).await;
     let odd = application(&it.add_instance(EAST, "backend-1")[0], "backend-1").await;

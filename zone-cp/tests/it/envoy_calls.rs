@@ -28,7 +28,7 @@ async fn flows(life: &Life) -> Vec<Flow> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_calls_of_a_stock_sidecar_are_counted() {
+async fn calls_of_a_kuma_sidecar_are_counted() {
     let Some(envoy) = binary() else { return };
     let life = Life::start(envoy, "24h").await;
     let at = |host, port| SocketAddr::new(life.ip(host).parse().unwrap(), port);
@@ -72,7 +72,7 @@ async fn the_calls_of_a_stock_sidecar_are_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_reports_only_its_own_calls_to_services_that_it_was_given() {
+async fn proxy_reports_only_its_own_calls_to_services_that_it_was_given() {
     let Some(envoy) = binary() else { return };
     let life = Life::start(envoy, "24h").await;
     let _backend = life.workload("backend-1", "backend", 10, None).await;

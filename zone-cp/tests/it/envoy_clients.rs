@@ -64,7 +64,7 @@ async fn old_and_odd_clients_are_answered_and_websockets_pass() {
 /// Tests a connection that goes directly to the proxy's redirect port, without being redirected. Port scans and health checks open such
 /// connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_to_the_port_of_the_redirection_ends_there() {
+async fn direct_connection_to_the_redirect_port_is_closed() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     let inbound = network::next_port();

@@ -365,7 +365,7 @@ async fn answer_in_capitals(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_rewrite_redirect_and_fail_as_they_say() {
+async fn routes_rewrite_redirect_and_fail_as_configured() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
@@ -427,7 +427,7 @@ async fn routes_rewrite_redirect_and_fail_as_they_say() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_are_told_apart_on_open_connections() {
+async fn per_caller_rules_apply_to_open_connections() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
@@ -472,7 +472,7 @@ async fn callers_are_told_apart_on_open_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tcp_goes_through_for_who_is_permitted() {
+async fn tcp_connections_pass_only_for_permitted_callers() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     wait_answer("HTTP is denied, so all is up", &it.http, "/", &[], |r| r.status == 403).await;
@@ -487,7 +487,7 @@ async fn tcp_goes_through_for_who_is_permitted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_identity_everything_is_plain() {
+async fn traffic_is_plain_text_without_an_identity() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.svids = Default::default();
@@ -514,7 +514,7 @@ async fn without_identity_everything_is_plain() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_setting_is_accepted() {
+async fn envoy_accepts_every_policy_setting() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();

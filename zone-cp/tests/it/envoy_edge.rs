@@ -43,7 +43,7 @@ async fn slashes_stay_as_they_are_unless_a_route_looks_at_paths() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn upgrades_underscores_and_redirects() {
+async fn gateway_handles_upgrades_underscore_headers_and_redirects() {
     let Some(binary) = binary() else { return };
     let mut it = Edge::start(&binary).await;
     let at = it.at(it.ports[0]);
@@ -68,7 +68,7 @@ async fn upgrades_underscores_and_redirects() {
 }
 
 #[test]
-fn all_addresses_are_those_of_both_families_where_the_machine_has_them() {
+fn all_addresses_binds_ipv6_only_if_the_machine_has_it() {
     let mut zone = east(&Addresses::default());
     zone.put_gateway_proxy("edge-1", "127.0.1.60");
     zone.put_gateway(json!({"allAddresses": true, "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}]}));
@@ -91,7 +91,7 @@ fn all_addresses_are_those_of_both_families_where_the_machine_has_them() {
 }
 
 #[test]
-fn a_bad_renewal_keeps_the_last_certificate_and_its_end_is_told() {
+fn bad_renewal_keeps_the_last_certificate_and_warns_of_its_expiry() {
     let (mut zone, ca) = (east(&Addresses::default()), PublicCa::new());
     zone.put_gateway(json!({"listeners": [https("shop", 443, "shop.test")]}));
     zone.put_secret("shop", &ca.issue(&["shop.test"]));

@@ -148,7 +148,7 @@ async fn say(address: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_outside_are_reached_through_the_egress_by_those_who_may() {
+async fn external_services_are_reached_through_the_egress_if_permitted() {
     let Some(binary) = binary() else { return };
     let a = free_addresses();
     let outside = Outside::new();
@@ -236,7 +236,7 @@ async fn servers_outside_are_reached_through_the_egress_by_those_who_may() {
 /// The call goes from the sidecar in east through the ingress of west to the egress of west. The
 /// ingress passes TLS through, and the egress checks the caller.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_pinned_to_another_zone_is_reached_through_the_egress_there() {
+async fn server_pinned_to_another_zone_is_reached_through_the_egress_there() {
     let Some(binary) = binary() else { return };
     let a = free_addresses();
     let (host, port) = (a.backend_west.as_str(), a.app_port);
@@ -280,7 +280,7 @@ async fn a_server_pinned_to_another_zone_is_reached_through_the_egress_there() {
 
 /// Uses the real control plane servers, with real tokens, certificates and proxy phases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_egress_that_stops_in_order_fails_no_call() {
+async fn egress_that_stops_in_order_fails_no_call() {
     const EGRESS: &str = "kuma.io/listener-zoneegress";
     let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;

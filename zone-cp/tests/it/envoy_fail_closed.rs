@@ -141,7 +141,7 @@ async fn let_in(it: &mut Edge, setup: &Value, tokens: &[(&str, String)]) -> BTre
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_missing_or_spoiled_part_lets_no_further_request_in() {
+async fn missing_or_corrupt_config_part_admits_no_additional_request() {
     let Some(binary) = binary() else { return };
     let (mut it, issuer) = (Edge::start(&binary).await, Issuer::new());
     let judge = serve_http_judge(&it.a.backend_west).await;

@@ -100,7 +100,7 @@ fn put_keys(zone: &mut Zone, key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_egress_proves_who_calls_and_a_new_key_fails_no_call() {
+async fn egress_signs_function_calls_and_key_rotation_fails_none() {
     let Some(binary) = binary() else { return };
     let (a, ca) = (free_addresses(), PublicCa::new());
     let host = format!("{}:{}", a.backend_west, ca.serve(&a.backend_west, &[], cloud()).await);

@@ -139,7 +139,7 @@ async fn from(client: &str, to: &str, first: &str, path: &str, headers: &[(&str,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_client_writes_its_own_address_and_each_has_a_limit_of_its_own() {
+async fn clients_cannot_forge_their_address_and_are_limited_separately() {
     let Some(binary) = binary() else { return };
     let mut it = Edge::start(&binary).await;
     let ([port, _], one, other) = (it.ports, it.a.ingress.clone(), it.a.backend_west.clone());
@@ -204,7 +204,7 @@ async fn no_client_writes_its_own_address_and_each_has_a_limit_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endpoint_with_a_sidecar_is_called_with_mutual_tls() {
+async fn endpoint_with_a_sidecar_is_called_with_mutual_tls() {
     let Some(binary) = binary() else { return };
     let mut it = Edge::start(&binary).await;
     let endpoint = json!({"address": it.a.backend_east, "port": it.a.backend_inbound, "dataplane": "backend-1"});
@@ -228,7 +228,7 @@ async fn an_endpoint_with_a_sidecar_is_called_with_mutual_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_limit_bodies_answer_browsers_and_reach_servers_without_sidecars() {
+async fn gateway_routes_limit_bodies_handle_cors_and_reach_unmeshed_servers() {
     let Some(binary) = binary() else { return };
     let mut it = Edge::start(&binary).await;
     let ([port, secure], host) = (it.ports, it.a.backend_west.clone());

@@ -115,12 +115,12 @@ impl Proxy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_write_accepts_envoy_accepts() {
+async fn envoy_accepts_every_policy_that_validates() {
     envoy_accepts_valid_policies(1_800).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_write_accepts_envoy_accepts_in_12000_tries() {
+async fn envoy_accepts_every_policy_that_validates_in_12000_tries() {
     envoy_accepts_valid_policies(12_000).await;
 }
 
@@ -214,7 +214,7 @@ async fn envoy_accepts_valid_policies(tries: usize) {
 
 /// Tests that Envoy accepts unusual values from resources that are not policies: addresses, port names, identities and trust domains.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_other_resources_hold_envoy_accepts() {
+async fn envoy_accepts_unusual_values_from_non_policy_resources() {
     const TEXTS: [&str; 12] = ["", "a", "A b", "a/b", "a:b", "é", "\n", "\0", "%", "\"", "*", "a_b"];
     const ADDRESSES: [&str; 12] = [
         "0.0.0.0",
@@ -309,7 +309,7 @@ fn service(ports: &Value, identity: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn regular_expressions_are_told_apart_as_envoy_does() {
+async fn regex_validation_agrees_with_envoy() {
     let Some(binary) = binary() else { return };
     let mut proxy = Proxy::start(&binary, "127.63.0.2").await;
     let mut runner = TestRunner::deterministic();
@@ -341,7 +341,7 @@ async fn regular_expressions_are_told_apart_as_envoy_does() {
 
 /// Envoy accepts the configuration that is built from any `World` snapshot, provided that Envoy can bind the listener addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn odd_worlds_are_accepted_too() {
+async fn envoy_accepts_configs_built_from_random_zones() {
     let Some(binary) = binary() else { return };
     let ads = Ads::start().await;
     let node = "default.p0";

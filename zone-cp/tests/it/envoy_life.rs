@@ -44,7 +44,7 @@ fn all_right(outcome: &Outcome) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sidecar_that_is_told_to_stop_fails_no_call() {
+async fn graceful_sidecar_stop_fails_no_call() {
     let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;
     let (_frontend, backends, call) = three(&life).await;
@@ -124,7 +124,7 @@ async fn certificates_of_30_s_are_renewed_under_traffic_for_five_minutes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_of_the_control_plane_is_not_noticed() {
+async fn control_plane_restart_does_not_disturb_proxies() {
     let Some(binary) = binary() else { return };
     let mut life = Life::start(binary, "24h").await;
     let (frontend, backends, call) = three(&life).await;
@@ -174,7 +174,7 @@ async fn a_restart_of_the_control_plane_is_not_noticed() {
 /// By default a proxy connects to `localhost`. Envoy resolves that to `::1` first and 127.0.0.1
 /// second, and this control plane listens only on 127.0.0.1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_finds_a_control_plane_that_is_called_localhost() {
+async fn proxy_finds_a_control_plane_that_is_called_localhost() {
     let Some(binary) = binary() else { return };
     let life = Life::start_as(binary, "24h", Some(("localhost", IpAddr::V4(Ipv4Addr::LOCALHOST))), None).await;
     let sidecar = life.workload("backend-1", "backend", 20, None).await; // returns when the proxy is ready
@@ -184,7 +184,7 @@ async fn a_proxy_finds_a_control_plane_that_is_called_localhost() {
 
 /// Another process holds the inbound's port when the proxy starts, and frees it later. Nothing else changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_listener_whose_port_was_taken_listens_once_it_is_free() {
+async fn listener_whose_port_was_taken_listens_once_it_is_free() {
     let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;
     let inbound: SocketAddr = (life.ip(20).parse::<std::net::IpAddr>().unwrap(), crate::life_support::INBOUND).into();
@@ -209,7 +209,7 @@ async fn a_listener_whose_port_was_taken_listens_once_it_is_free() {
 
 /// On SIGTERM, an unmodified kuma-dp makes the health check of its Envoy fail, waits for the drain time, and then stops the Envoy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stock_proxy_that_drains_is_withdrawn_and_leaves_in_order() {
+async fn draining_kuma_proxy_is_withdrawn_and_exits_gracefully() {
     let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;
     let stock = life.stock("backend-1", "backend", 20).await;

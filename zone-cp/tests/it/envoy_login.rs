@@ -90,7 +90,7 @@ fn user(answer: &Answer) -> (u16, Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
+async fn browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
     let Some(binary) = binary() else { return };
     let mut it = Edge::start(&binary).await;
     let ([port, _], second) = (it.ports, it.a.ingress.clone());

@@ -64,7 +64,7 @@ fn all(life: &Life, conf: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn prometheus_gets_what_the_proxy_and_its_applications_tell() {
+async fn prometheus_scrapes_proxy_and_application_metrics() {
     let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;
     let _backend = life.workload("backend-1", "backend", 20, None).await;
@@ -145,7 +145,7 @@ async fn prometheus_gets_what_the_proxy_and_its_applications_tell() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn prometheus_asks_over_tls_where_the_policy_says_so() {
+async fn prometheus_scrapes_over_tls_if_the_policy_requires_it() {
     let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;
     let tls = life.dir.path().join("tls");

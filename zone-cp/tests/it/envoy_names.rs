@@ -15,7 +15,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stock_program_is_told_the_names_by_its_envoy() {
+async fn kuma_sidecar_gets_dns_names_from_its_envoy() {
     let Some(binary) = binary() else { return };
     let a = free_addresses();
     let mut zone = east(&a);

@@ -235,17 +235,17 @@ async fn nobody_gets_past_a_guard(has_old_envoys: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_gets_past_a_guard_that_travels_with_the_routes() {
+async fn no_request_bypasses_a_guard_delivered_with_the_routes() {
     nobody_gets_past_a_guard(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_gets_past_a_guard_in_the_listener_of_an_older_envoy() {
+async fn no_request_bypasses_a_guard_in_an_older_envoys_listener() {
     nobody_gets_past_a_guard(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgrade_keeps_its_method_or_is_refused() {
+async fn http_upgrade_keeps_its_method_or_is_rejected() {
     let Some(binary) = binary() else { return };
     let mut it = Edge::start(&binary).await;
     let at = it.at(it.ports[0]);
@@ -272,7 +272,7 @@ async fn an_upgrade_keeps_its_method_or_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_cannot_forge_the_headers_of_an_authorization_service_on_an_open_route() {
+async fn client_cannot_forge_the_headers_of_an_authorization_service_on_an_open_route() {
     let Some(binary) = binary() else { return };
     let mut it = Edge::start(&binary).await;
     let (at, judge) = (it.at(it.ports[0]), serve_http_judge(&it.a.backend_west).await);

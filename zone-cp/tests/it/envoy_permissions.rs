@@ -38,7 +38,7 @@ pub(crate) fn at_backend(section: &str, lists: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_caller_may_make_only_the_requests_that_are_allowed() {
+async fn caller_may_make_only_the_requests_that_are_allowed() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     let allow = json!([
@@ -79,7 +79,7 @@ async fn a_caller_may_make_only_the_requests_that_are_allowed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_holds_for_every_spelling_and_for_callers_without_an_identity() {
+async fn denial_holds_for_every_spelling_and_for_callers_without_an_identity() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     let deny = json!([{"path": path("Prefix", "/admin/users")}, {"method": "GET", "path": path("Exact", "/u/@me")}]);
@@ -142,7 +142,7 @@ async fn on_a_tcp_port_an_entry_for_requests_allows_nothing_or_denies_all_and_wa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_uri_of_a_certificate_is_the_caller_and_a_later_one_only_denies() {
+async fn first_uri_of_a_certificate_is_the_caller_and_a_later_one_only_denies() {
     let Some(binary) = binary() else { return };
     let (mut it, ca) = (OneZone::start(&binary).await, PublicCa::new());
     let (own, claimed, last) = (spiffe_id("west", "web"), spiffe_id("east", "admin"), spiffe_id("west", "api"));

@@ -20,7 +20,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_and_connections_are_written_with_their_fields() {
+async fn access_logs_record_requests_and_connections_with_their_fields() {
     let Some(binary) = binary() else { return };
     let dir = tempfile::tempdir().unwrap();
     let mut it = OneZone::start(&binary).await;
@@ -180,7 +180,7 @@ async fn spans_arrive_with_their_tags() {
 const OUTBOUND: u16 = 20001;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_patch_that_envoy_refuses_harms_no_other_one() {
+async fn patch_that_envoy_rejects_does_not_block_other_patches() {
     let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;
     let _backend = life.workload("backend-1", "backend", 20, None).await;

@@ -37,7 +37,7 @@ async fn ask(life: &Life, dataplane: &Resource, question: Question) -> Result<St
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_control_plane_tells_what_only_an_envoy_knows() {
+async fn control_plane_relays_redacted_envoy_admin_pages() {
     let Some(envoy) = binary() else { return };
     let mut life = Life::start(envoy, "24h").await;
     let web = life.workload("web-1", "web", 10, None).await;
@@ -126,7 +126,7 @@ async fn shadow_policies_are_shown_and_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_envoy_of_a_stock_program_opens_a_door_for_the_control_plane_alone() {
+async fn kuma_sidecars_admin_port_accepts_only_the_control_plane() {
     let Some(envoy) = binary() else { return };
     let life = Life::start(envoy, "24h").await;
     let _stock = life.stock("old-1", "old", 30).await;

@@ -89,7 +89,7 @@ async fn statuses(call: SocketAddr, requests: u32) -> Vec<u16> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
+async fn limit_counts_for_all_zones_and_holds_without_the_global() {
     let Some(binary) = binary() else { return };
     let global = Global::default();
     let mut life = Life::start_with_quotas(binary, Arc::new(global.clone())).await;

@@ -37,7 +37,7 @@ async fn expect(life: &Life, what: &str, change: Op, addresses: &[String], statu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rejected_guard_closes_its_port_and_no_other_rejection_does() {
+async fn rejected_guard_closes_its_port_and_no_other_rejection_does() {
     let Some(binary) = binary() else { return };
     let (life, issuer) = (Life::start(binary, "24h").await, Issuer::new());
     let matches = json!([{"headers": [{"type": "RegularExpression", "name": "x-a", "value": "PATTERN"}]}]);

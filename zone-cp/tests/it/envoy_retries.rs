@@ -260,7 +260,7 @@ impl TwoZones {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delivered_request_is_retried_only_once_if_it_is_idempotent_and_unanswered() {
+async fn delivered_request_is_retried_only_once_if_it_is_idempotent_and_unanswered() {
     let Some(binary) = binary() else { return };
     let mut it = TwoZones::start(&binary).await;
     it.start_application(&it.a.backend_east).await;
@@ -294,7 +294,7 @@ async fn a_delivered_request_is_retried_only_once_if_it_is_idempotent_and_unansw
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_undelivered_request_goes_to_another_instance() {
+async fn undelivered_request_goes_to_another_instance() {
     let Some(binary) = binary() else { return };
     let mut it = TwoZones::start(&binary).await;
     // The first backend has no application, the second works, and the third has no sidecar.
@@ -326,7 +326,7 @@ async fn an_undelivered_request_goes_to_another_instance() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_undelivered_request_fails_over_to_another_zone() {
+async fn undelivered_request_fails_over_to_another_zone() {
     let Some(binary) = binary() else { return };
     for has_default_policy in [true, false] {
         let mut it = TwoZones::start(&binary).await;
@@ -344,7 +344,7 @@ async fn an_undelivered_request_fails_over_to_another_zone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_users_policy_keeps_its_meaning() {
+async fn user_retry_policy_overrides_the_safe_default() {
     let Some(binary) = binary() else { return };
     let mut it = TwoZones::start(&binary).await;
     it.start_application(&it.a.backend_east).await;
@@ -372,7 +372,7 @@ async fn a_users_policy_keeps_its_meaning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_budget_limits_retries_of_answers_but_not_those_that_a_dead_instance_needs() {
+async fn budget_limits_retries_of_answers_but_not_those_that_a_dead_instance_needs() {
     let Some(binary) = binary() else { return };
     let mut it = TwoZones::start(&binary).await;
     // The first backend has no application, and the second works.

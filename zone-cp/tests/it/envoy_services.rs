@@ -14,7 +14,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_above_the_rate_is_refused_and_no_connection_closed_for_it() {
+async fn rate_limit_rejects_excess_requests_without_closing_connections() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
@@ -59,7 +59,7 @@ async fn what_is_above_the_rate_is_refused_and_no_connection_closed_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another() {
+async fn multi_zone_service_prefers_the_local_zone_and_fails_over() {
     let Some(binary) = binary() else { return };
     let a = free_addresses();
     echo("west", format!("{}:{}", a.backend_west, a.app_port)).await;
@@ -119,7 +119,7 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
 
 /// Both endpoints in the caller's zone are dead. Each round uses new endpoints, so Envoy has not ejected them yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_connection_finds_the_other_zone_when_all_of_the_own_are_dead() {
+async fn new_connection_fails_over_when_all_local_endpoints_are_dead() {
     let Some(binary) = binary() else { return };
     let a = free_addresses();
     shout(format!("{}:{}", a.backend_west, a.app_port)).await;

@@ -126,7 +126,7 @@ fn provider(name: &str, issuer: &Issuer) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_guard_is_lenient_where_it_protects_and_strict_where_it_opens() {
+async fn denials_match_every_path_spelling_and_allows_only_their_own() {
     let Some(binary) = binary() else { return };
     let (mut it, gateway, sidecar) = start(&binary).await;
     let (gateway, sidecar, issuer) = (gateway.as_str(), sidecar.as_str(), Issuer::new());
@@ -173,7 +173,7 @@ async fn every_guard_is_lenient_where_it_protects_and_strict_where_it_opens() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_variant_needs_a_token_that_both_of_its_requirements_accept() {
+async fn path_variant_needs_a_token_that_both_requirements_accept() {
     let Some(binary) = binary() else { return };
     let ((mut it, _, sidecar), issuer) = (start(&binary).await, Issuer::new());
     let of = |prefix, name| json!({"matches": [{"path": path("PathPrefix", prefix)}], "providers": [name]});
@@ -206,7 +206,7 @@ async fn a_variant_needs_a_token_that_both_of_its_requirements_accept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn neither_a_variant_nor_a_forged_header_chooses_the_route() {
+async fn neither_a_path_variant_nor_a_forged_header_chooses_the_route() {
     let Some(binary) = binary() else { return };
     let ((mut it, gateway, _), issuer) = (start(&binary).await, Issuer::new());
     let named = |name: &str, matching: Value| {

@@ -133,7 +133,7 @@ async fn only_requests_with_a_valid_token_reach_the_application() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_preflight_needs_a_token_unless_a_requirement_exempts_it() {
+async fn preflight_needs_a_token_unless_a_requirement_exempts_it() {
     let Some(binary) = binary() else { return };
     let issuer = Issuer::new();
     let mut it = OneZone::start(&binary).await;

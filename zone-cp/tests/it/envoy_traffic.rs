@@ -30,7 +30,7 @@ async fn no_complaints<const N: usize>(envoys: [Envoy; N]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_fail_as_a_policy_says_and_no_connection_closes_for_it() {
+async fn fault_injection_fails_requests_without_closing_connections() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
@@ -61,7 +61,7 @@ async fn requests_fail_as_a_policy_says_and_no_connection_closes_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_answers_checks_badly_is_taken_out() {
+async fn host_that_fails_health_checks_is_ejected() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
@@ -94,7 +94,7 @@ async fn instance_for(address: &str, user: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hash_keeps_each_user_at_one_instance() {
+async fn hash_keeps_each_user_at_one_instance() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();

@@ -102,7 +102,7 @@ impl ZoneCp {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_proxy_is_found_with_its_reason_also_after_a_restart_and_followers_hear_of_it() {
+async fn proxy_rejection_event_is_streamed_and_survives_a_restart() {
     tls::install_provider();
     let dir = tempfile::tempdir().unwrap();
     let mut zone = ZoneCp::start(dir.path()).await;

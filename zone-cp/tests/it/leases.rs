@@ -143,7 +143,7 @@ async fn pass(time: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proxy_whose_pod_was_replaced_is_not_lost_and_stays_while_it_is_connected() {
+async fn terminating_pods_proxy_is_not_reported_lost_and_stays_while_connected() {
     let store = store();
     for name in ["dp-1", "dp-2"] {
         let view = store.view();
@@ -183,7 +183,7 @@ async fn only_a_proxy_that_did_not_drain_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_control_plane_that_starts_with_nobody_connected_keeps_every_endpoint() {
+async fn control_plane_that_starts_with_nobody_connected_keeps_every_endpoint() {
     let store = store();
     let plane = start(&store);
     pass(LEASE * 10).await;
@@ -206,7 +206,7 @@ async fn a_control_plane_that_starts_with_nobody_connected_keeps_every_endpoint(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_gives_every_lease_anew() {
+async fn control_plane_restart_renews_every_lease() {
     let store = store();
     let plane = start(&store);
     let held = [plane.connect("dp-1"), plane.connect("dp-2"), plane.connect("dp-3")];
@@ -226,7 +226,7 @@ async fn a_restart_gives_every_lease_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_drained_goes_with_its_stream_and_one_whose_stream_broke_after_its_lease() {
+async fn drained_proxy_is_removed_at_disconnect_and_others_at_lease_expiry() {
     let store = store();
     let plane = start(&store);
     let held = [plane.connect("dp-1"), plane.connect("dp-2"), plane.connect("dp-3")];
@@ -243,7 +243,7 @@ async fn one_that_drained_goes_with_its_stream_and_one_whose_stream_broke_after_
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_start_one_that_drains_has_its_lease_too() {
+async fn draining_proxy_gets_a_lease_after_a_control_plane_start() {
     let store = store();
     drain(&store, "dp-2", None);
     let plane = start(&store);
@@ -261,7 +261,7 @@ async fn after_a_start_one_that_drains_has_its_lease_too() {
 /// A proxy counts as shut down gracefully only if its current sidecar process requested the drain. In this test the previous process sends
 /// a late drain request, while the stream of the current process is broken.
 #[tokio::test(start_paused = true)]
-async fn a_run_that_did_not_ask_to_drain_has_its_lease_and_serves_when_it_returns() {
+async fn process_that_did_not_request_the_drain_serves_on_reconnect() {
     let store = store();
     let plane = start(&store);
     let held = [
@@ -292,7 +292,7 @@ async fn a_run_that_did_not_ask_to_drain_has_its_lease_and_serves_when_it_return
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_asked_to_drain_drains_on_when_it_returns() {
+async fn process_that_requested_a_drain_keeps_draining_on_reconnect() {
     let store = store();
     drain(&store, "dp-2", Some("run-2"));
     drain(&store, "dp-3", None);
@@ -309,7 +309,7 @@ async fn a_run_that_asked_to_drain_drains_on_when_it_returns() {
 
 /// The operator sets `state` and `health` to the same values that a drain would set.
 #[tokio::test(start_paused = true)]
-async fn what_an_operator_calls_not_ready_is_no_drain() {
+async fn operator_set_not_ready_state_is_not_treated_as_a_drain() {
     let store = store();
     let mut off = spec(2);
     let first = off["networking"]["inbound"][0].clone();
@@ -337,7 +337,7 @@ async fn what_an_operator_calls_not_ready_is_no_drain() {
 
 /// After a restart of the control plane, most proxies need longer than a lease to reconnect, because their handshakes queue up.
 #[tokio::test(start_paused = true)]
-async fn while_many_are_away_nobody_is_removed() {
+async fn mass_disconnect_delays_the_removal_of_proxies() {
     let store = MemoryStore::new();
     let all = (0..50).map(|n| dataplane(&format!("dp-{n:02}"), n + 1));
     store.put([put(Kind::Mesh, "", MESH, &[], json!({}))].into_iter().chain(all).collect());
@@ -365,7 +365,7 @@ fn labelled(store: &MemoryStore) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proxy_that_disconnects_alone_is_labelled_until_it_returns() {
+async fn single_disconnected_proxy_is_labelled_until_it_returns() {
     let store = store();
     let plane = start(&store);
     let (_one, _two, three) = (plane.connect("dp-1"), plane.connect("dp-2"), plane.connect("dp-3"));
@@ -381,7 +381,7 @@ async fn a_proxy_that_disconnects_alone_is_labelled_until_it_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_control_plane_that_restarts_or_loses_most_proxies_labels_nobody() {
+async fn restart_or_mass_disconnect_labels_no_proxy_as_disconnected() {
     let store = store();
     let plane = start(&store);
     let _one = plane.connect("dp-1");
@@ -398,7 +398,7 @@ async fn a_control_plane_that_restarts_or_loses_most_proxies_labels_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reported_fault_outlasts_a_reconnection_but_not_a_restart() {
+async fn reported_fault_outlasts_a_reconnection_but_not_a_restart() {
     let store = store();
     let fault = ("faults.ursa.io/port-8080", "not-listening");
     store.put(vec![put(
@@ -434,7 +434,7 @@ impl Propose for Strict {
 }
 
 #[tokio::test]
-async fn what_is_derived_of_many_services_at_once_is_stored_in_parts() {
+async fn large_derived_changeset_is_stored_in_chunks() {
     const SERVICES: usize = 6000;
     let store = MemoryStore::new();
     let of = |n: usize| {

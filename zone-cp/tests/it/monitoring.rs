@@ -49,7 +49,7 @@ fn metrics(zone: &mut Zone, backends: Value) -> Arc<World> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn prometheus_is_told_where_proxies_listen_for_it() {
+async fn prometheus_discovery_lists_the_proxies_metrics_addresses() {
     let mut zone = east(&Addresses::default());
     let (worlds, views) = watch::channel(Arc::new(zone.world()));
     let router = monitoring::router(views);

@@ -62,7 +62,7 @@ fn only_the_route_to_a_labelled_service_without_pods_holds_requests() {
 }
 
 #[test]
-fn a_service_that_stops_changes_no_listener() {
+fn service_that_stops_changes_no_listener() {
     let (mut zone, encoder) = (zone_with_web("Available", "web"), Encoder::default());
     let before = zone.world();
     put_web(&mut zone, "Unavailable", "web");
@@ -75,7 +75,7 @@ fn a_service_that_stops_changes_no_listener() {
 }
 
 #[test]
-fn the_state_of_a_service_that_does_not_scale_from_zero_concerns_no_proxy() {
+fn state_of_a_service_that_does_not_scale_from_zero_concerns_no_proxy() {
     let mut zone = zone_with_web("Available", "");
     let before = zone.world();
     put_web(&mut zone, "Unavailable", "");
@@ -157,7 +157,7 @@ async fn held(starter: &Starter, service: &str) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_requests_cause_one_start_and_go_on_when_the_service_runs() {
+async fn concurrent_held_requests_trigger_one_scale_up_and_then_proceed() {
     let mut plane = plane(Ok(true));
     let start = Duration::from_secs(7);
     let (times, ()) = tokio::join!(join_all((0..100).map(|_| held(&plane.starter, "web.shop"))), async {

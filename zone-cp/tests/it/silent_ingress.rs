@@ -81,7 +81,7 @@ impl Proxy {
 }
 
 #[tokio::test]
-async fn who_calls_two_zones_calls_the_one_that_went_silent_last() {
+async fn unresponsive_ingress_is_deprioritized_until_it_responds() {
     network::isolate();
     let zone = TestZone::start().await;
     let north = TcpListener::bind(network::next_address()).await.unwrap();

@@ -17,7 +17,7 @@ use ursa_zone_cp::signing::{
 use crate::{envoy::free_addresses, https::PublicCa};
 
 #[tokio::test]
-async fn the_token_of_a_login_is_revoked_although_signing_fails() {
+async fn token_of_a_login_is_revoked_although_signing_fails() {
     let (calls, mut called) = tokio::sync::mpsc::unbounded_channel();
     let answer = move |uri: Uri, headers: HeaderMap| async move {
         calls.send((uri.path().to_owned(), headers.contains_key("x-vault-token"))).unwrap();

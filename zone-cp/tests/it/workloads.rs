@@ -18,7 +18,7 @@ async fn until_seen(zone: &TestZone, wanted: Option<Value>) {
 }
 
 #[tokio::test]
-async fn a_workload_counts_its_proxies_and_goes_with_the_last() {
+async fn workload_counts_its_proxies_and_is_deleted_with_the_last() {
     let zone = TestZone::start().await;
     let numbers = |connected: u32, healthy: u32, total: u32| {
         Some(json!({"dataplaneProxies": {"connected": connected, "healthy": healthy, "total": total}}))

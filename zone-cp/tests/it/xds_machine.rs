@@ -142,12 +142,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn the_stream_converges(script in arb_script(2)) {
+    fn xds_stream_converges_under_random_changes(script in arb_script(2)) {
         play(Refusal::Whole, script)?;
     }
 
     #[test]
-    fn refused_content_keeps_nothing_else_away_and_is_not_sent_again(refusal in arb_refusal(), script in arb_script(BAD)) {
+    fn rejected_resource_blocks_no_others_and_is_not_resent(refusal in arb_refusal(), script in arb_script(BAD)) {
         play(refusal, script)?;
     }
 }
@@ -183,7 +183,7 @@ fn dialogue(machine: &mut Machine, mut actions: Vec<Action>, bad: &[&str]) -> Ve
 }
 
 #[test]
-fn a_bad_cluster_among_hundreds_is_found_in_a_few_steps() {
+fn bad_cluster_among_hundreds_is_found_in_a_few_steps() {
     let mut machine = Machine::new();
     let clusters: BTreeMap<String, u8> = (0..500).map(|i| (format!("c{i:03}"), 1)).collect();
     let config = Config {
@@ -213,7 +213,7 @@ fn a_bad_cluster_among_hundreds_is_found_in_a_few_steps() {
 }
 
 #[test]
-fn what_changes_meanwhile_does_not_wait_for_the_search() {
+fn new_changes_are_sent_while_a_nack_is_being_bisected() {
     let mut machine = Machine::new();
     let mut config = Config {
         clusters: (0..16).map(|i| (format!("c{i:02}"), 1)).collect(),
@@ -244,7 +244,7 @@ fn what_changes_meanwhile_does_not_wait_for_the_search() {
 }
 
 #[test]
-fn a_stale_nonce_answers_nothing() {
+fn request_with_a_stale_nonce_is_ignored() {
     let mut machine = Machine::new();
     let config = Config {
         clusters: [("c0".into(), 1)].into(),
@@ -266,7 +266,7 @@ fn a_stale_nonce_answers_nothing() {
 }
 
 #[test]
-fn a_name_that_does_not_exist_is_answered_once() {
+fn unknown_resource_name_is_reported_as_removed_once() {
     let mut machine = Machine::new();
     machine.handle(Event::Snapshot(snapshot(&Config::default(), 1)));
     let mut request = Envoy::request(XdsType::Route);
@@ -279,7 +279,7 @@ fn a_name_that_does_not_exist_is_answered_once() {
 }
 
 #[test]
-fn a_starting_envoy_gets_an_answer_even_when_there_is_nothing() {
+fn starting_envoy_gets_an_answer_even_when_there_is_nothing() {
     let mut machine = Machine::new();
     machine.handle(Event::Snapshot(snapshot(&Config::default(), 1)));
     let actions = machine.handle(Event::Request(Envoy::request(XdsType::Cluster)));
@@ -372,7 +372,7 @@ fn sends(actions: &[Action]) -> Vec<(XdsType, Vec<&str>)> {
 }
 
 #[test]
-fn a_listener_without_a_socket_is_tried_again_and_one_that_is_bad_is_not() {
+fn listener_is_retried_after_a_bind_error_but_not_if_invalid() {
     let busy = "Error adding/updating listener(s) l1: cannot bind '127.0.0.1:80': Address already in use";
     for (message, again) in [(busy, true), ("Error adding/updating listener(s) l1: no filter chain", false)] {
         let mut machine = settled_machine();
@@ -411,7 +411,7 @@ fn a_listener_without_a_socket_is_tried_again_and_one_that_is_bad_is_not() {
 }
 
 #[test]
-fn a_listener_that_takes_the_place_of_another_comes_with_its_removal() {
+fn replacement_listener_is_sent_with_the_old_ones_removal() {
     let mut machine = settled_machine();
     let actions = machine.handle(Event::Snapshot(snapshot(&with_listener("l1", 1), 2)));
     let [
@@ -429,7 +429,7 @@ fn a_listener_that_takes_the_place_of_another_comes_with_its_removal() {
 }
 
 #[test]
-fn clusters_stay_while_a_refused_route_keeps_its_older_form() {
+fn clusters_stay_while_envoy_keeps_the_old_version_of_a_rejected_route() {
     let mut machine = settled_machine();
     let mut config = with_listener("l0", 1);
     (config.clusters, config.endpoints) = ([("c1".into(), 1)].into(), [("c1".into(), 1)].into());
@@ -489,7 +489,7 @@ fn clusters_stay_while_a_refused_route_keeps_its_older_form() {
 }
 
 #[test]
-fn a_cluster_that_changed_while_envoy_was_disconnected_gets_its_endpoints_again() {
+fn cluster_that_changed_while_envoy_was_disconnected_gets_its_endpoints_again() {
     let config = Config {
         clusters: [("c0".to_owned(), 2)].into(),
         endpoints: [("c0".to_owned(), 1)].into(),

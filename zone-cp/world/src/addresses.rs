@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_keeps_all_addresses_and_pairs_them_across_families() {
+    fn resolved_addresses_are_kept_and_paired_across_ip_families() {
         let choose = |all: &[&str]| {
             let found = Addresses::choose(all.iter().map(|ip| ip.parse().unwrap()))?;
             let mut names = Names::new();

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unreadable_record_sends_no_calls_back_to_a_drained_zone() {
+    fn unreadable_record_sends_no_calls_back_to_a_drained_zone() {
         let mut drains = Arc::<Drains>::default();
         let (half, newer) = (r#"{"percent":50}"#, r#"{"percent":99.5}"#);
         for (texts, percents, problems) in [

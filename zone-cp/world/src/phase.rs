@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_phase_is_read_as_it_was_written_and_what_an_operator_wrote_is_none() {
+    fn phase_round_trips_and_ignores_operator_set_readiness() {
         let before = stored(any_readiness(), &BROUGHT);
         assert_eq!(Phase::of(&before), Phase::Serving);
         for phase in [Phase::Starting, Phase::Serving, Phase::Draining] {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_dataplane_made_by_hand_what_was_ready_is_ready_again_and_nothing_else() {
+    fn undrain_restores_a_manual_dataplanes_original_readiness() {
         let before = stored(any_readiness(), &[]);
         let drained = after(&before, drain(&before, None).unwrap());
         assert_eq!(Phase::of(&drained), Phase::Draining);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_is_that_of_the_run_that_asked_for_it() {
+    fn drain_records_the_process_that_requested_it() {
         let before = stored(any_readiness(), &BROUGHT);
         let one = after(&before, drain(&before, Some("run-1")).unwrap());
         assert!(is_drained_by(&one, "run-1") && !is_drained_by(&one, "run-2"));

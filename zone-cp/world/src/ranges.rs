@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_of_virtual_ips_is_used_or_refused() {
+    fn virtual_ip_range_is_validated_and_applied() {
         let read = |range: &str| serde_json::from_value::<VirtualIps>(serde_json::json!({"mesh_service": range}));
         for (range, words) in [
             ("198.18.0.1/16", "first address"),

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_that_forbids_something_loses_callers() {
+    fn only_a_more_restrictive_permission_counts_as_losing_callers() {
         for (before, after, loses) in [
             (("a/x", ""), ("a/x a/y", ""), false),
             (("a/x a/y", ""), ("a/*", ""), false),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_is_too_long_or_unreadable_loses_callers_at_any_change() {
+    fn oversized_or_unparsable_caller_list_counts_any_change_as_a_loss() {
         let (few, more) = (admission("a/x", ""), admission("a/x a/y", ""));
         let long = few.version("1", MAX_TEXT);
         assert!(!loses_callers(&long, &long));
@@ -223,7 +223,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn no_lost_caller_is_overlooked(before in any_admission(), after in any_admission()) {
+        fn every_lost_caller_is_detected(before in any_admission(), after in any_admission()) {
             let ids = ["a", "b", "aa", "ab", "ba", "bb", "aab", "abb", "bab", "bba", "c"];
             let mut all = ids.iter().flat_map(|id| ["s", "t", "u"].map(|sni| (id, sni)));
             let is_lost = all.any(|(id, sni)| admits(&before, id, sni) && !admits(&after, id, sni));

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejected_filter_gets_its_fallback_without_being_sent_again() {
+    fn rejected_filter_gets_its_fallback_without_being_sent_again() {
         let kind = XdsType::Filter;
         let filter = |name: &str, version: &str| XdsResource::new(kind, name, version.into(), format!("/logs/{name}").into_bytes());
         let snapshot = Arc::new(ProxySnapshot {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejected_listener_is_closed_unless_its_socket_is_in_use() {
+    fn rejected_listener_is_closed_unless_its_socket_is_in_use() {
         let kind = XdsType::Listener;
         let snapshot = Arc::new(ProxySnapshot {
             resources: [(kind, [("a", resource("1"))].into_iter().collect())].into(),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn one_after_the_other_takes_the_place_of_what_was_refused() {
+    fn fallbacks_replace_a_rejected_resource_in_order() {
         let kind = XdsType::Listener;
         let snapshot = Arc::new(ProxySnapshot {
             resources: [(

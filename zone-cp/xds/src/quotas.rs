@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_read_as_it_was_meant() {
+    fn quota_terms_round_trip_as_text() {
         let terms = Terms {
             policy: "kri_mgrl_default___a_".into(),
             caller: "Exact spiffe://a/b%20c".into(),

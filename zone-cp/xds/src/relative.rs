@@ -166,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map_whatever_it_is_based_on(steps in prop::collection::vec(arb_step(), 0..40)) {
+        fn relative_map_behaves_like_a_map_on_any_base(steps in prop::collection::vec(arb_step(), 0..40)) {
             let mut map = BTreeMap::new();
             let mut relative = Relative::default();
             for step in steps {

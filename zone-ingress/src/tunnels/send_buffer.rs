@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_is_set_only_if_it_cannot_grow_as_large_by_itself() {
+    fn send_buffer_is_set_only_if_autotuning_cannot_reach_the_size() {
         let new = || Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         let size_with = |tcp_wmem: &str| {
             let socket = new();

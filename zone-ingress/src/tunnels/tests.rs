@@ -154,7 +154,7 @@ async fn each_of_100_zones_gets_its_own_calls() {
 }
 
 #[tokio::test]
-async fn a_zone_has_a_limited_number_of_tunnels() {
+async fn zone_has_a_limited_number_of_tunnels() {
     let relay = relay_of(&["shop".to_owned()], &[]);
     let _ingresses = join_all((0..=relay::MAX_TUNNELS / 2).map(|_| hidden_zone(&relay, "shop"))).await;
     let mut registry = prometheus_client::registry::Registry::default();
@@ -204,7 +204,7 @@ async fn stalled_readers_use_limited_memory_lose_nothing_and_stall_no_other_call
 }
 
 #[tokio::test]
-async fn a_slow_caller_gets_the_whole_answer_of_a_server_that_has_closed() {
+async fn slow_caller_gets_the_whole_answer_of_a_server_that_has_closed() {
     let relay = relay_of(&["shop".to_owned()], &[]);
     let zone = hidden_zone(&relay, "shop").await;
     has_tunnels(&relay.context, 2).await;

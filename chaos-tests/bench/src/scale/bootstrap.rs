@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_reads_who_the_envoy_is_and_how_it_connects() {
+    fn bootstrap_gives_node_id_connect_timeout_and_backoff() {
         let mut all = json!({
             "node": {"id": "default.a", "cluster": "svc", "metadata": {"dynamicMetadata": {"x": "y"}, "on": true, "list": [1]}},
             "dynamic_resources": {"ads_config": {"grpc_services": [

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_what_to_raise() {
+    fn low_open_file_limit_error_says_how_to_raise_it() {
         let limits =
             |soft: &str, hard: &str| format!("Limit  Soft Limit  Hard Limit  Units\nMax open files    {soft}    {hard}    files\n");
         check(&limits("2000", "2000"), 2000).unwrap();

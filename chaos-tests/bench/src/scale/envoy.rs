@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn it_asks_for_what_clusters_name_then_for_listeners_and_says_later_what_it_has() {
+    fn simulated_envoy_subscribes_in_order_and_resumes_after_reconnect() {
         let mut envoy = Envoy::new(Arc::default());
         let node = || Node {
             id: "default.a".into(),
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_is_none_is_an_error() {
+    fn undecodable_cluster_is_an_error() {
         let mut envoy = Envoy::new(Arc::default());
         envoy.connect(Node::default());
         assert!(envoy.take(&response(CLUSTER, &[("a", b"\xff")], &[])).is_err());

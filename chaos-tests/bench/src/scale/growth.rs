@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growth_and_a_change_that_did_not_arrive_fail() {
+    fn growing_cost_or_undelivered_change_fails_the_benchmark() {
         let cost = |built, proxies| Cost {
             built,
             proxies,

@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_missing_program_is_told_with_the_way_out() {
+    async fn missing_program_error_suggests_the_bin_flag() {
         let dir = tempfile::tempdir().unwrap();
         let ip = Ipv4Addr::new(127, 0, 220, 99);
         let missing = ControlPlane::start(dir.path(), Some("east"), dir.path(), ip, |node| node).await;

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_names_its_endpoints_and_secrets() {
+    fn endpoint_and_secret_references_are_extracted_from_a_cluster() {
         let eds = [2_u8 << 3, 3];
         let cluster = [
             field(1, b"backend"),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_names_its_routes_and_secrets() {
+    fn route_and_secret_references_are_extracted_from_a_listener() {
         let manager = any(
             "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
             &field(3, &[field(1, b""), field(2, b"outbound")].concat()),

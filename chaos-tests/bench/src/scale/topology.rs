@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_call_the_first_service_whatever_the_size() {
+    fn first_service_has_equally_many_callers_at_every_size() {
         for (proxies, services) in [(40, 41), (400, 401), (50, 2), (1000, 100)] {
             let size = Size {
                 proxies,
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_simulated_is_refused() {
+    fn impossible_topology_size_is_rejected() {
         for (proxies, services) in [(10, 1), (MOST, 100), (10, MOST)] {
             let size = Size {
                 proxies,
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_different_and_stay_in_their_network() {
+    fn proxy_addresses_stay_in_their_loopback_range() {
         let address = |number| {
             dataplane(ZONE, "a", number, 1, None)["networking"]["address"]
                 .as_str()

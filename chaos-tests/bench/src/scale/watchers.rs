@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_that_is_missing_or_repeated_is_a_fault() {
+    fn missing_or_repeated_watch_event_is_a_fault() {
         let line = |number: usize| format!(r#"{{"event":"put","resource":{{"spec":{{"connectionTimeout":"{number}s"}}}}}}"#);
         let faults = |numbers: &[usize]| {
             let mut got = Received::default();

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gap_is_the_longest_after_the_kill() {
+    fn failover_gap_is_longest_write_pause_after_the_kill() {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let gap = |accepted: &[u64], killed| longest_gap(accepted.iter().map(|ms| at(*ms)).collect(), at(killed));

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn outcomes_add_up() {
+    fn outcomes_sum_their_counts_times_and_failures() {
         let mut part = Outcome {
             took: Duration::from_secs(2),
             ..Outcome::default()

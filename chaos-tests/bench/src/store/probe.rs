@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_appends_what_it_is_told_and_begins_anew() {
+    async fn disk_probe_appends_and_wraps_at_its_size_limit() {
         let dir = tempfile::tempdir().unwrap();
         let probe = Probe::new(dir.path()).unwrap();
         let times = probe.run(1000, Duration::from_millis(20)).await.unwrap();

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_counts_each_call_of_the_span_once() {
+    fn strace_sync_calls_are_counted_once_within_the_window() {
         let text = "7  100.000000 fdatasync(5) = 0\n\
                     8  101.000000 fdatasync(5 <unfinished ...>\n\
                     7  101.100000 --- SIGCHLD {si_signo=SIGCHLD} ---\n\

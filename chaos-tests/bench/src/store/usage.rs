@@ -106,14 +106,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_on_full_cores_has_an_unknown_cost() {
+    fn cpu_cost_is_unknown_when_cores_are_saturated() {
         assert_eq!(cpu_above_idle(7.5, 0.25, 2.0), 7.0);
         assert!(cpu_above_idle(0.5, 0.25, 2.0).is_nan());
         assert!(cpu_above_idle(199.0 * cores(), 0.99 * cores(), 200.0).is_nan());
     }
 
     #[test]
-    fn it_reads_what_the_kernel_says() {
+    fn process_usage_is_parsed_from_procfs() {
         let stat = "7 (a) b) S 1 1 1 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 1 0 777 1 1";
         let io = "rchar: 1\nwchar: 2\nsyscr: 3\nsyscw: 4\nread_bytes: 5\nwrite_bytes: 8192\ncancelled_write_bytes: 1\n";
         let usage = Usage::parse(stat, io, "Name:\tx\nVmHWM:\t  20 kB\nVmRSS:\t  10 kB\n").unwrap();
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_has_used_memory() {
+    fn memory_usage_of_own_process_is_positive() {
         let me = i32::try_from(std::process::id()).unwrap();
         let used = Usage::of(me).unwrap();
         assert!(used.resident > 0 && used.peak >= used.resident);

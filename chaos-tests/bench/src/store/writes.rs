@@ -431,7 +431,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_an_unsteady_disk_repeats_a_row() {
+    async fn measurement_is_repeated_only_on_an_unsteady_disk() {
         for (factors, failed, kept) in [
             ([2, 1, 1, 1], 0, 2.0),
             ([3, 1, 2, 2], 0, 1.0),

@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_and_plain_text_stays_on_this_machine() {
+    fn address_parser_allows_plain_http_only_on_loopback() {
         let shown = |text: &str| text.parse::<Address>().map(|address| address.to_string());
         assert_eq!(shown("https://cp.example").unwrap(), "https://cp.example:5682");
         assert_eq!(shown("https://127.0.0.1:443/").unwrap(), "https://127.0.0.1:443");

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn difference_needs_its_own_words_in_a_row_for_its_route() {
+    fn difference_is_accepted_only_if_documented_for_its_route() {
         let judge = |page: &str| judge(page, broken(Framing::Length, false), &error(), &response(503, 1));
         assert_eq!(judge(&format!("| {ROW} | status 503 |")), Comparison::Explained(ROW));
         for page in [
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn success_with_other_bytes_has_no_excuse() {
+    fn success_with_corrupted_bytes_is_never_accepted() {
         let page = format!("| {ROW} | a success with other bytes than the server sent; the client reports no error |");
         let cancelled = Script {
             cancel: Some(1),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn open_fault_needs_a_reset_that_only_http_or_a_relay_loses() {
+    fn known_fault_matches_only_resets_lost_by_http_or_relay() {
         let reset = broken(Framing::Close, true);
         assert!(is_open_fault(&round(Server::Go), &reset, false));
         assert!(is_open_fault(&round(Server::GoTcp), &reset, true));

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_later_term_is_believed() {
+    fn leader_of_the_later_term_wins() {
         let seen = |term: u64, leader: Value| standing_in(&json!({"term": term, "leader": leader, "quorum": true})).unwrap();
         assert_eq!(seen(3, json!(1)).max(seen(4, json!(2))).leader, Some(2));
         assert_eq!(seen(4, Value::Null).max(seen(4, json!(2))).leader, Some(2));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_reports_what_it_has_stored() {
+    fn stored_revisions_are_read_from_zone_overviews() {
         let overview =
             json!({"items": [{"name": "east", "zoneInsight": {"ursaProgress": {"stored": "752", "sent": "753"}}}, {"name": "west"}]});
         assert_eq!(revisions_in(&overview), BTreeMap::from([("east".to_owned(), 752)]));

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_cut_direction_loses_requests_and_answers() {
+    async fn one_way_cut_holds_requests_and_responses_until_healed() {
         let mut topology = Topology::with_globals(3);
         let links = Links::between(&mut topology).await.unwrap();
         assert_eq!((topology.links.nodes.len(), topology.links.zones.len()), (6, 6));

@@ -456,7 +456,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_repeats_what_was_done() {
+    fn printed_make_command_reproduces_the_run() {
         let settings = Settings {
             rounds: 3,
             seed: 7,
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_them_take_about_25_minutes() {
+    fn all_scenarios_take_about_25_minutes() {
         let all: Duration = SCENARIOS.iter().map(|s| s.takes(s.rounds)).sum();
         let minutes = all.as_secs() / 60;
         assert!((22..=28).contains(&minutes), "{all:?}");
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_checked() {
+    fn unknown_scenario_name_is_rejected() {
         assert_eq!(chosen(&[]).unwrap().len(), SCENARIOS.len());
         assert_eq!(chosen(&["soak".into(), "pause".into()]).unwrap()[0].name, "pause");
         let refused = chosen(&["nonsense".into()]).unwrap_err();

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_next_does_not_depend_on_what_a_fault_has_drawn() {
+    fn fault_sequence_is_independent_of_random_draws_within_faults() {
         assert_eq!(picked(0), picked(17));
         let mut firsts: Vec<u64> = picked(0).into_iter().map(|(_, first)| first).collect();
         firsts.dedup();

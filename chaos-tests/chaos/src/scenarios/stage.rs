@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_after_does_not_depend_on_how_much_was_drawn_beside_it() {
+    fn split_rng_does_not_affect_its_parent() {
         let next = |drawn: u32| {
             let mut rng = StdRng::seed_from_u64(7);
             let mut beside = split(&mut rng);

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_can_fail_alone() {
+    fn each_stress_rule_can_fail_alone() {
         let tally = |good, last, has_recovered| Tally {
             calls: 200,
             good,

@@ -29,14 +29,14 @@ pub async fn assert_typo_is_refused(shop: &Namespace<'_>) {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_typo_is_refused_with_the_right_name() {
+async fn misspelt_field_is_rejected_with_a_suggestion() {
     let cluster = Cluster::shared().await;
     assert_typo_is_refused(&cluster.mesh("typo").await.namespace("typo").await).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_pod_gets_a_sidecar_and_a_warning_about_an_annotation_without_effect() {
+async fn pod_gets_a_sidecar_and_a_warning_about_an_annotation_without_effect() {
     let cluster = Cluster::shared().await;
     let (shop, plain) = (
         cluster.mesh("inject").await.namespace("inject").await,
@@ -51,7 +51,7 @@ async fn a_pod_gets_a_sidecar_and_a_warning_about_an_annotation_without_effect()
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_container_patch_changes_the_sidecar_and_must_exist() {
+async fn container_patch_changes_the_sidecar_and_must_exist() {
     let cluster = Cluster::shared().await;
     let mesh = cluster.mesh("patch").await;
     let shop = mesh.namespace("patch").await;

@@ -7,7 +7,7 @@ use crate::shop::{self, secure_mesh};
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_rollout_fails_no_call() {
+async fn rollout_fails_no_call() {
     let cluster = Cluster::shared().await;
     let shop = secure_mesh(&cluster, "rollout").await.namespace("rollout").await;
     let old = shop::start(&shop, 2).await;
@@ -32,7 +32,7 @@ async fn a_rollout_fails_no_call() {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn the_pods_of_a_headless_service_are_called_by_address_and_by_one_name() {
+async fn pods_of_a_headless_service_are_called_by_address_and_by_one_name() {
     let cluster = Cluster::shared().await;
     let shop = secure_mesh(&cluster, "headless").await.namespace("headless").await;
     let pods = shop::start(&shop, 1).await;
@@ -53,7 +53,7 @@ spec: { clusterIP: None, selector: { app: web }, ports: [{ port: 80, targetPort:
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_job_calls_a_service_ends_and_leaves_no_dataplane() {
+async fn job_calls_a_service_ends_and_leaves_no_dataplane() {
     let cluster = Cluster::shared().await;
     let shop = secure_mesh(&cluster, "job").await.namespace("job").await;
     let job = r#"

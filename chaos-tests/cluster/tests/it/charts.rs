@@ -10,7 +10,7 @@ async fn template(chart: &str, arguments: &str) -> String {
 /// The cluster lacks the CRDs of the Prometheus operator, so these objects are only rendered.
 #[tokio::test]
 #[ignore = "needs helm: make test-kubernetes"]
-async fn the_charts_make_monitors_alerts_and_dashboards() {
+async fn charts_make_monitors_alerts_and_dashboards() {
     let on = "--set monitoring.podMonitor.enabled=true";
     let zone = format!("{on},controlPlane.zone=east,monitoring.podMonitor.sidecarPort=5670");
     let all = template("charts/ursa-global", on).await + &template("charts/ursa-zone", &zone).await + &template("monitoring", "").await;
@@ -23,7 +23,7 @@ async fn the_charts_make_monitors_alerts_and_dashboards() {
 
 #[tokio::test]
 #[ignore = "needs helm: make test-kubernetes"]
-async fn the_zone_takes_one_address_of_the_global_or_several() {
+async fn zone_takes_one_address_of_the_global_or_several() {
     for (value, list) in [("a:1", r#"["a:1"]"#), ("{a:1,b:2}", r#"["a:1","b:2"]"#)] {
         let values = format!("--set controlPlane.zone=east,controlPlane.kdsGlobalAddress={value}");
         let objects = template("charts/ursa-zone", &values).await;
@@ -35,7 +35,7 @@ async fn the_zone_takes_one_address_of_the_global_or_several() {
 /// `helm template | kubectl apply` would put an object without a namespace into kubectl's own.
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn the_charts_name_the_namespace_of_each_object() {
+async fn charts_name_the_namespace_of_each_object() {
     let _cluster = Cluster::shared().await;
     for (chart, values) in [
         ("charts/ursa-zone", "controlPlane.zone=east,cni.enabled=true,crds.install=false"),

@@ -29,7 +29,7 @@ async fn wait_for_condition(shop: &Namespace<'_>, (route_kind, name): (&str, &st
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_route_is_followed_and_its_status_tells_of_a_missing_backend() {
+async fn route_is_followed_and_its_status_tells_of_a_missing_backend() {
     let cluster = Cluster::shared().await;
     install_crds().await;
     let shop = secure_mesh(&cluster, "route").await.namespace("route").await;
@@ -57,7 +57,7 @@ spec:
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_rule_with_an_unsupported_filter_answers_500_and_the_other_rule_works() {
+async fn rule_with_an_unsupported_filter_answers_500_and_the_other_rule_works() {
     let cluster = Cluster::shared().await;
     install_crds().await;
     let shop = secure_mesh(&cluster, "filter").await.namespace("filter").await;

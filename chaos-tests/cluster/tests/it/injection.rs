@@ -13,7 +13,7 @@ fn limited_pod(shop: &Namespace<'_>) -> Command {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_sidecar_gets_a_cpu_limit_only_where_a_quota_needs_one() {
+async fn sidecar_gets_a_cpu_limit_only_where_a_quota_needs_one() {
     let cluster = Cluster::shared().await;
     let shop = cluster.mesh("quota").await.namespace("quota").await;
     assert_eq!(limited_pod(&shop).run().await, "cpu=()");
@@ -35,7 +35,7 @@ spec: { limits: [{ type: Container, min: { memory: 32Mi }, max: { cpu: 500m } }]
 /// The Pod opts in by its own label, which the copy loses too.
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn the_copy_of_kubectl_debug_starts() {
+async fn kubectl_debug_copy_of_an_injected_pod_starts() {
     let cluster = Cluster::shared().await;
     let mesh = cluster.mesh("debug").await;
     let (shop, plain) = (mesh.namespace("debug").await, cluster.namespace("debug").await);
@@ -57,7 +57,7 @@ mod nightly {
 
     #[tokio::test]
     #[ignore = "needs a cluster: make test-kubernetes"]
-    async fn a_pod_fits_its_user_range_its_resolver_and_its_resources() {
+    async fn injected_pod_respects_user_range_resolver_and_resources() {
         let cluster = Cluster::shared().await;
         let shop = secure_mesh(&cluster, "fit").await.namespace("fit").await;
         let namespace = |verb: &str| Command::new(&format!("kubectl {verb} namespace {} --overwrite", shop.name));
@@ -131,7 +131,7 @@ mod nightly {
 
         #[tokio::test]
         #[ignore = "needs a cluster: make test-kubernetes"]
-        async fn a_pod_that_opts_out_is_created_while_the_control_plane_is_down() {
+        async fn pod_that_opts_out_is_created_while_the_control_plane_is_down() {
             let cluster = Cluster::exclusive().await;
             let shop = cluster.mesh("down").await.namespace("down").await;
             let (system, deployment) = (cluster.system(), format!("{}-zone-cp", zone_release(&cluster).await));

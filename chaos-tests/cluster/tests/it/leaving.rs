@@ -55,7 +55,7 @@ async fn set_namespace_label(shop: &Namespace<'_>, injection: &str) {
 /// The Deployment has one replica, so that each step must hand the calls over without a gap.
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn no_call_fails_and_a_strict_mesh_never_falls_back_to_plain_text() {
+async fn leaving_the_mesh_fails_no_call_and_never_falls_back_to_plain_text() {
     let cluster = Cluster::shared().await;
     let mesh = secure_mesh(&cluster, "leave").await;
     let (shop, callers) = tokio::join!(mesh.namespace("leave"), mesh.namespace("callers"));

@@ -21,7 +21,7 @@ pub fn permission_to(app: &str) -> String {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn with_identities_a_call_needs_a_permission_of_the_pods_own_namespace() {
+async fn mtls_call_needs_a_permission_in_the_pods_namespace() {
     let cluster = Cluster::shared().await;
     let mesh = cluster.mesh("permit").await;
     let (other, shop) = (mesh.namespace("other").await, mesh.namespace("permit").await);

@@ -36,7 +36,7 @@ spec:
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_native_sidecar_gets_calls_only_after_the_pods_readiness_gate_opens() {
+async fn native_sidecar_gets_calls_only_after_the_pods_readiness_gate_opens() {
     let cluster = Cluster::shared().await;
     let mesh = cluster.mesh("gate").await;
     mesh.enable_identities().await;
@@ -75,7 +75,7 @@ async fn a_native_sidecar_gets_calls_only_after_the_pods_readiness_gate_opens() 
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_pod_with_http_hooks_starts_once() {
+async fn pod_with_http_lifecycle_hooks_starts_without_a_restart() {
     let cluster = Cluster::shared().await;
     let mesh = cluster.mesh("hooks").await;
     mesh.enable_identities().await;
@@ -98,7 +98,7 @@ spec:
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_policy_and_a_pod_may_come_before_their_mesh() {
+async fn policy_and_pod_can_be_created_before_their_mesh() {
     let cluster = Cluster::shared().await;
     let (mesh, zone) = (cluster.planned_mesh("later"), cluster.zone().await);
     let shop = mesh.namespace("early").await;

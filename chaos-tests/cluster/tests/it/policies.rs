@@ -8,7 +8,7 @@ use crate::timeouts;
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn the_first_policies_of_the_default_mesh_are_objects() {
+async fn default_policies_appear_as_kubernetes_objects() {
     let cluster = Cluster::shared().await;
     let api = cluster.system().custom("kuma.io/v1alpha1", "MeshTimeout");
     wait_for_list(&api, "kuma.io/mesh=default", "the mesh's timeouts are objects", |all| {
@@ -19,7 +19,7 @@ async fn the_first_policies_of_the_default_mesh_are_objects() {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn an_object_reaches_the_global_and_so_does_its_deletion() {
+async fn object_reaches_the_global_and_so_does_its_deletion() {
     let cluster = Cluster::shared().await;
     let (mesh, global) = (cluster.mesh("up").await, cluster.global().await);
     let shop = mesh.namespace("up").await;
@@ -31,7 +31,7 @@ async fn an_object_reaches_the_global_and_so_does_its_deletion() {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_policy_of_the_global_becomes_an_object_that_cannot_be_deleted() {
+async fn policy_of_the_global_becomes_an_object_that_cannot_be_deleted() {
     let cluster = Cluster::shared().await;
     let mesh = cluster.mesh("down").await;
     timeouts::put(&cluster.global().await, &mesh, "all", "33s").await;
@@ -45,7 +45,7 @@ async fn a_policy_of_the_global_becomes_an_object_that_cannot_be_deleted() {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_policy_too_large_for_the_cluster_has_an_event_and_blocks_no_other() {
+async fn policy_too_large_for_the_cluster_has_an_event_and_blocks_no_other() {
     let cluster = Cluster::shared().await;
     let (mesh, global, zone) = (cluster.mesh("big").await, cluster.global().await, cluster.zone().await);
     // etcd takes 1.5 MiB.
@@ -83,7 +83,7 @@ async fn a_policy_too_large_for_the_cluster_has_an_event_and_blocks_no_other() {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn the_administrator_of_a_namespace_reads_its_policies_and_writes_none() {
+async fn administrator_of_a_namespace_reads_its_policies_and_writes_none() {
     let cluster = Cluster::shared().await;
     let shop = cluster.mesh("roles").await.namespace("roles").await;
     timeouts::apply(&shop, "default", "20s").run().await;

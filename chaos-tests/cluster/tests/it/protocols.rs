@@ -7,7 +7,7 @@ use crate::shop::{self, response, secure_mesh};
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn port_names_follow_the_mesh_and_the_command_of_check_declares_a_port() {
+async fn port_names_set_protocols_and_advised_command_declares_a_port() {
     let cluster = Cluster::shared().await;
     let (mesh, global) = (secure_mesh(&cluster, "ports").await, cluster.global().await);
     let shop = mesh.namespace("ports").await;
@@ -44,7 +44,7 @@ spec:
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn only_pod_gets_calls_while_it_terminates() {
+async fn last_pod_still_gets_calls_while_it_terminates() {
     let cluster = Cluster::shared().await;
     let shop = secure_mesh(&cluster, "last").await.namespace("last").await;
     let until_told = "busybox httpd -p 8080 -h /tmp; until [ -e /tmp/end ]; do sleep 1; done";

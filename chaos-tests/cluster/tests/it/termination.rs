@@ -104,7 +104,7 @@ impl Kept {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn terminating_pod_sends_its_callers_away_and_serves_until_its_application_exits() {
+async fn terminating_pod_drains_callers_and_serves_until_its_application_exits() {
     let cluster = Cluster::shared().await;
     let mesh = secure_mesh(&cluster, "ending").await;
     let shop = mesh.namespace("ending").await;

@@ -50,7 +50,7 @@ fn links_lead_to_headings_that_exist() {
 }
 
 #[test]
-fn the_anchor_fence_sees_a_breach() {
+fn anchor_check_detects_dead_anchors() {
     // Build the file names at run time, so that the check for links to missing documents does not flag this file.
     let name = |stem: &str| format!("{stem}.md");
     let other = name("b");

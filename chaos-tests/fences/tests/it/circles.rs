@@ -114,7 +114,7 @@ fn circles(needs: &Needs) -> Vec<String> {
 }
 
 #[test]
-fn no_modules_form_a_circle_but_those_that_did() {
+fn modules_have_no_new_dependency_cycles() {
     let found: Vec<(String, String)> = needs(&sources())
         .iter()
         .flat_map(|(folder, needs)| circles(needs).into_iter().map(|circle| (folder.clone(), circle)))
@@ -125,7 +125,7 @@ fn no_modules_form_a_circle_but_those_that_did() {
 
 /// Checks each group of the REST API as if it were a crate, and that a group uses only the groups before it.
 #[test]
-fn the_rest_api_has_ordered_groups_without_circles() {
+fn rest_api_groups_are_ordered_without_cycles() {
     let order = "base access routing warnings streaming reading inspecting writing credentials describing router";
     let rank = |group: &str| order.split(' ').position(|known| known == group);
     let sources = sources();
@@ -151,7 +151,7 @@ fn the_rest_api_has_ordered_groups_without_circles() {
 }
 
 #[test]
-fn the_fence_sees_a_circle() {
+fn cycle_check_detects_a_module_cycle() {
     let source = |path: &str, text: &str| Source::new(path, text);
     let files = [
         source("x/src/lib.rs", "use crate::a::A;"),

@@ -130,7 +130,7 @@ impl Graph {
 }
 
 #[test]
-fn only_the_store_knows_raft_and_sled() {
+fn only_the_store_depends_on_openraft_and_sled() {
     let graph = Graph::read();
     assert_eq!(graph.dependents_of("openraft"), ["ursa-store"]);
     assert_eq!(graph.dependents_of("sled"), ["ursa-store"]);
@@ -146,7 +146,7 @@ fn only_the_zone_compiles_the_types_of_envoy() {
 
 /// No library may depend on `ursa-zone-envoy`. A change to one policy then recompiles only that crate and the program's `main.rs`.
 #[test]
-fn only_the_program_depends_on_the_effects_of_policies() {
+fn no_library_depends_on_the_zone_envoy_crate() {
     assert_eq!(
         Graph::read().dependents_of("ursa-zone-envoy"),
         ["ursa-chaos-tests", "ursa-features", "ursa-zone-cp"]
@@ -154,7 +154,7 @@ fn only_the_program_depends_on_the_effects_of_policies() {
 }
 
 #[test]
-fn no_form_of_kuma_2_enters_a_control_plane() {
+fn only_ursactl_depends_on_the_migrate_crate() {
     let mut dependents = Graph::read().dependents_of("ursa-migrate");
     dependents.retain(|name| *name != "ursa-chaos-tests");
     assert_eq!(dependents, ["ursactl"]);
@@ -175,12 +175,12 @@ fn only_control_planes_and_cluster_tests_know_kubernetes() {
 }
 
 #[test]
-fn dependencies_point_one_way() {
+fn crate_dependencies_point_from_programs_to_shared_crates() {
     assert_eq!(Graph::read().wrong_ways(), Vec::<String>::new());
 }
 
 #[test]
-fn one_provider_of_cryptography_and_no_abandoned_yaml() {
+fn banned_crypto_and_yaml_crates_are_absent() {
     let graph = Graph::read();
     for banned in ["ring", "openssl", "openssl-sys", "native-tls", "serde_yaml", "serde_yml"] {
         assert!(
@@ -191,7 +191,7 @@ fn one_provider_of_cryptography_and_no_abandoned_yaml() {
 }
 
 #[test]
-fn one_version_of_what_meets_on_the_wire() {
+fn network_crates_have_one_version_each() {
     let graph = Graph::read();
     for name in [
         "tokio",
@@ -222,7 +222,7 @@ fn compiled(args: &[&str]) -> BTreeSet<(String, String)> {
 
 /// Tests must start the programs as they are shipped. So `cargo test` must enable none of our features, such as the store's `defects`.
 #[test]
-fn tests_run_the_programs_as_they_ship() {
+fn our_crates_enable_no_features_in_test_builds() {
     let ours: Vec<_> = compiled(&[])
         .into_iter()
         .filter(|(package, _)| package.starts_with("ursa-"))
@@ -276,7 +276,7 @@ fn release_builds_have_no_hooks_for_faults() {
 /// those packages and their dependents. If this test fails, add the reported package as a dependency, only to enable the missing features
 /// (`shared/runtime/Cargo.toml` has examples).
 #[test]
-fn what_others_wrote_is_built_once() {
+fn third_party_crates_have_the_same_features_in_all_builds() {
     let by_tests = compiled(&[]);
     let programs: Vec<&str> = PROGRAMS.iter().flat_map(|program| ["-p", program]).collect();
     let programs = [&["-e", "normal,build", "-p", "ursa-chaos-tests"], &programs[..]].concat();
@@ -299,7 +299,7 @@ fn testing_one_crate_compiles_no_dependency_again() {
 
 /// Checks that every crate is a default member of the workspace, because `cargo test` runs only the tests of those.
 #[test]
-fn the_tests_of_every_crate_run() {
+fn every_crate_is_a_default_workspace_member() {
     let metadata = output(env!("CARGO"), &["metadata", "--format-version", "1", "--no-deps", "--offline"]);
     let metadata: Value = serde_json::from_str(&metadata).unwrap();
     let tested = metadata["workspace_default_members"].as_array().unwrap();
@@ -310,7 +310,7 @@ fn the_tests_of_every_crate_run() {
 }
 
 #[test]
-fn the_graph_fences_see_a_breach() {
+fn dependency_checks_detect_violations() {
     let package = |name: &str| serde_json::json!({"id": format!("{name} 1"), "name": name});
     let node = |name: &str, deps: &[&str]| {
         let deps: Vec<Value> = deps.iter().map(|d| serde_json::json!({"pkg": format!("{d} 1")})).collect();

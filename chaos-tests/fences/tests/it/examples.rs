@@ -33,7 +33,7 @@ fn make_test_names_every_crate_with_an_example() {
 }
 
 #[test]
-fn only_blocks_of_rust_are_examples() {
+fn only_rust_code_blocks_count_as_doc_examples() {
     assert!(has_example("/// ```\n/// run();\n/// ```"));
     assert!(has_example("//! ```text\n//! a\n//! ```\n//! ```no_run\n//! ```"));
     assert!(!has_example("//! ```text\n//! a\n//! ```\nconst FENCE: &str = \"```\";"));

@@ -39,7 +39,7 @@ fn every_label_and_annotation_is_in_the_table() {
 }
 
 #[test]
-fn the_gui_knows_the_computed_labels() {
+fn gui_knows_the_computed_labels() {
     let names = keys("| computed |").join("|").replace("kuma.io/", "");
     let script = fs::read_to_string(root().join("shared/gui/files/yaml.js")).unwrap();
     assert!(script.contains(&format!("({names})")), "COMPUTED must have {names}");

@@ -118,12 +118,12 @@ fn named_outside(texts: &[&str], allowed: &[&str]) -> Vec<String> {
 const NONE: Vec<String> = Vec::new();
 
 #[test]
-fn the_types_of_envoy_stay_in_their_crates() {
+fn types_of_envoy_stay_in_their_crates() {
     assert_eq!(named_outside(&["envoy_types"], &["zone-cp/envoy/src", "zone-cp/xds/src"]), NONE);
 }
 
 #[test]
-fn the_api_of_kubernetes_stays_in_its_module() {
+fn api_of_kubernetes_stays_in_its_module() {
     assert_eq!(
         named_outside(
             &["kube::", "k8s_openapi"],
@@ -148,7 +148,7 @@ fn only_the_runtime_spawns_tasks() {
 }
 
 #[test]
-fn no_unfinished_code() {
+fn source_has_no_todo_or_debug_macros() {
     assert_eq!(named_outside(&["todo!(", "unimplemented!(", "dbg!("], &[]), NONE);
     let marks = ["TODO", "FIXME", "XXX"].map(|m| format!("// {m}"));
     let found = |s: &Source| {
@@ -235,7 +235,7 @@ const UNPUBLISHED: [&str; 4] = [
 ];
 
 #[test]
-fn whatever_is_cited_can_be_opened() {
+fn cited_files_exist() {
     let root = root();
     let exists = |path: &Path| root.join(path).exists();
     let mut texts = Text::all();
@@ -247,7 +247,7 @@ fn whatever_is_cited_can_be_opened() {
 
 /// `ARCHITECTURE.md` names the files that a new reader should start with. It must be updated when they move.
 #[test]
-fn the_tour_leads_to_files_that_exist() {
+fn paths_in_architecture_md_exist() {
     let root = root();
     let tour = fs::read_to_string(root.join("ARCHITECTURE.md")).unwrap();
     // A path is text in backquotes that begins with a folder of the repository.
@@ -263,7 +263,7 @@ fn the_tour_leads_to_files_that_exist() {
 }
 
 #[test]
-fn the_citation_fence_sees_a_breach() {
+fn citation_check_detects_missing_files() {
     // The test data has `MD` in place of the Markdown file extension, so that the check for links to missing documents does not flag this
     // file. Restore the real extension here.
     let full = |text: &str| text.replace("MD", concat!(".", "md"));
@@ -280,7 +280,7 @@ fn the_citation_fence_sees_a_breach() {
 }
 
 #[test]
-fn files_are_short() {
+fn source_files_stay_within_the_line_limit() {
     let limit = |s: &Source| {
         if s.path.ends_with("src/main.rs") {
             MAX_MAIN_LINES
@@ -297,13 +297,13 @@ fn files_are_short() {
 }
 
 #[test]
-fn every_file_opens_with_what_it_is() {
+fn every_source_file_begins_with_a_module_doc() {
     let headless = |s: &&Source| !s.lines.first().is_some_and(|(n, l)| *n == 1 && l.starts_with("//!"));
     assert_eq!(sources().iter().filter(headless).map(|s| s.path.clone()).collect::<Vec<_>>(), NONE);
 }
 
 #[test]
-fn the_source_fences_see_a_breach_and_leave_tests_alone() {
+fn source_checks_detect_violations_and_skip_test_code() {
     let text = "//! Header.\n// tokio::spawn( in a comment\nfn a() { tokio::spawn(b()) }\n#[cfg(test)]\nmod tests;\nfn c() {}\n\
         #[cfg(test)]\nmod more {\n    fn d() { tokio::spawn(e()) }\n}\nfn f() {}\n";
     let source = Source::new("x.rs", text);

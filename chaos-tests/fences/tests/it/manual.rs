@@ -34,7 +34,7 @@ fn crowded_versions(changelog: &str) -> Vec<String> {
 
 /// Counts words as `wc -w` does in a UTF-8 locale.
 #[test]
-fn the_manual_is_short() {
+fn manual_is_short() {
     let words: usize = pages().iter().map(|page| page.text.split_whitespace().count()).sum();
     assert!(
         words <= MAX_WORDS,
@@ -43,7 +43,7 @@ fn the_manual_is_short() {
 }
 
 #[test]
-fn the_table_of_contents_has_every_page() {
+fn table_of_contents_has_every_page() {
     let contents = fs::read_to_string(root().join(CONTENTS)).unwrap();
     let others = pages().into_iter().filter(|page| page.path != Path::new(CONTENTS));
     let mut missing = Vec::from_iter(others.map(|page| page.path.strip_prefix("docs").unwrap().display().to_string()));
@@ -52,13 +52,13 @@ fn the_table_of_contents_has_every_page() {
 }
 
 #[test]
-fn a_version_has_at_most_ten_gains() {
+fn changelog_has_at_most_ten_highlights_per_version() {
     let changelog = fs::read_to_string(root().join("CHANGELOG.md")).unwrap();
     assert_eq!(crowded_versions(&changelog), NONE, "keep the gains that matter most to users");
 }
 
 #[test]
-fn the_changelog_fence_sees_a_breach() {
+fn changelog_check_detects_too_many_highlights() {
     let ten = "- A gain\n  of two lines.\n".repeat(MAX_GAINS);
     let changelog = format!("# Changelog\n## 3\n{ten}**You must:**\n- Act.\n## 2\n{ten}  * Nested.\n## 1\n{ten}1. Numbered.\n");
     assert_eq!(crowded_versions(&changelog), ["2: 11 gains", "1: 11 gains"]);

@@ -35,7 +35,7 @@ fn commits(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn the_charts_have_the_version() {
+fn chart_versions_match_the_crate_version() {
     for chart in ["charts/ursa-global", "charts/ursa-zone", "monitoring"] {
         let text = read(&format!("deploy/{chart}/Chart.yaml"));
         for key in ["version", "appVersion"] {
@@ -48,13 +48,13 @@ fn the_charts_have_the_version() {
 }
 
 #[test]
-fn the_charts_have_the_same_templates_for_pods_and_services() {
+fn charts_have_the_same_templates_for_pods_and_services() {
     let [global, zone] = ["global", "zone"].map(|chart| read(&format!("deploy/charts/ursa-{chart}/templates/_shared.tpl")));
     assert!(global == zone, "copy your change of _shared.tpl to the other chart");
 }
 
 #[test]
-fn the_changelog_begins_with_the_version() {
+fn changelog_begins_with_the_version() {
     let changelog = read("CHANGELOG.md");
     assert_eq!(changelog.lines().find_map(|line| line.strip_prefix("## ")), Some(VERSION));
 }
@@ -75,7 +75,7 @@ fn only_the_manual_spells_out_the_version_of_an_image() {
 
 /// The first four versions all report one number, so the upgrade page tells them apart by their commits.
 #[test]
-fn the_manual_names_commits_only_once() {
+fn manual_names_commit_hashes_only_on_the_upgrade_page() {
     let mut named = Vec::new();
     for file in Text::all().into_iter().filter(is_page) {
         named.extend(
@@ -90,7 +90,7 @@ fn the_manual_names_commits_only_once() {
 }
 
 #[test]
-fn the_version_fences_see_a_breach() {
+fn version_checks_detect_image_versions_and_commit_hashes() {
     let images = format!("a/ursa:test a/ursa-proxy:{0}. `a/ursa:{0}`", "1.20.3");
     assert_eq!(image_versions(&images), ["1.20.3", "1.20.3"]);
     assert_eq!(commits("[defaced](#from-12ab34c), 1048576 keys of ed25519"), ["12ab34c"]);

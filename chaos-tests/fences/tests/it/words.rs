@@ -57,17 +57,17 @@ fn vague_types(file: &Text) -> Vec<String> {
 /// Checks that no doc comment begins with words that refer to earlier text. If this test fails, write a sentence that names the item.
 /// Changing only the first word does not help a reader.
 #[test]
-fn doc_comments_work_alone() {
+fn doc_comments_do_not_refer_to_preceding_text() {
     assert_eq!(rust_files().iter().flat_map(dependent_comments).collect::<Vec<_>>(), NONE);
 }
 
 #[test]
-fn types_are_named_for_what_they_are() {
+fn types_have_no_vague_names() {
     assert_eq!(rust_files().iter().flat_map(vague_types).collect::<Vec<_>>(), NONE);
 }
 
 #[test]
-fn the_word_fences_see_a_breach() {
+fn wording_checks_detect_violations() {
     let lines = [
         "/// Of the last call.",
         "pub(crate) struct Seen<T>(T);",

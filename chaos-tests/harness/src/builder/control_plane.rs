@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_added_to_what_is_there() {
+    fn settings_are_deep_merged_into_the_config() {
         let mut config = json!({"a": {"b": 1, "c": 2}, "d": 3});
         merge(&mut config, json!({"a": {"c": 4, "e": 5}, "f": {"g": 6}}));
         assert_eq!(config, json!({"a": {"b": 1, "c": 4, "e": 5}, "d": 3, "f": {"g": 6}}));

@@ -203,7 +203,7 @@ mod tests {
     use crate::echo;
 
     #[tokio::test]
-    async fn a_kept_connection_is_kept_and_a_new_one_is_new() {
+    async fn client_reuses_connections_unless_in_new_connection_mode() {
         let workload = echo::Workload::start(echo::Config::local("one", "east")).await.unwrap();
         let kept = Api::new(Target::Tcp(workload.address()));
         for _ in 0..3 {
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_connection_is_noticed_and_a_dead_server_is_an_error() {
+    async fn closed_connection_is_noticed_and_a_dead_server_is_an_error() {
         let workload = echo::Workload::start(echo::Config::local("one", "east")).await.unwrap();
         let address = workload.address();
         let api = Api::new(Target::Tcp(address));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_ends_at_the_deadline() {
+    async fn unresponsive_server_gives_a_deadline_error() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let api = Api::new(Target::Tcp(silent.local_addr().unwrap())).with_deadline(Duration::from_millis(50));
         assert!(matches!(api.get("/").await.unwrap_err(), Error::Deadline(_)));

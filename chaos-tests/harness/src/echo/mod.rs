@@ -217,14 +217,14 @@ mod tests {
     use crate::client::{Api, Target};
 
     #[test]
-    fn a_caller_can_ask_for_a_slow_answer() {
+    fn query_parameter_sets_a_bounded_response_delay() {
         assert_eq!(takes("a=b&takes=50"), Some(Duration::from_millis(50)));
         assert_eq!(takes("takes=99999999"), Some(MOST_TIME));
         assert_eq!((takes(""), takes("takes=soon")), (None, None));
     }
 
     #[tokio::test]
-    async fn it_says_who_it_is_and_who_called() {
+    async fn echo_reply_names_instance_zone_path_and_caller() {
         let workload = Workload::start(Config::local("backend-1", "west")).await.unwrap();
         let answer = Api::new(Target::Tcp(workload.address())).get("/cart?id=7").await.unwrap();
         assert!(answer.text().ends_with("}\n"), "a shell's prompt would follow on the same line");
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stop_is_graceful() {
+    async fn stop_is_graceful() {
         let workload = Workload::start(Config::local("a", "east")).await.unwrap();
         let address = workload.address();
         let api = Api::new(Target::Tcp(address));

@@ -34,7 +34,7 @@ mod tests {
     use super::caller;
 
     #[test]
-    fn the_uri_of_the_last_element_is_the_caller() {
+    fn uri_of_the_last_element_is_the_caller() {
         let by = "By=spiffe://default.west.mesh.local/workload/backend;Hash=ab;URI=spiffe://default.east.mesh.local/workload/frontend";
         assert_eq!(caller(by).as_deref(), Some("spiffe://default.east.mesh.local/workload/frontend"));
         assert_eq!(
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_separators_do_not_separate() {
+    fn separators_inside_quotes_are_ignored() {
         assert_eq!(
             caller(r#"Subject="O=a,b;URI=x\",URI=y";URI=spiffe://real"#).as_deref(),
             Some("spiffe://real")
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn no_uri_is_no_caller() {
+    fn header_without_uri_gives_no_caller() {
         assert_eq!(caller(""), None);
         assert_eq!(caller("By=spiffe://a;Hash=1"), None);
     }

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tls_context_in_any_chain_is_seen() {
+    fn config_dump_parser_counts_filter_chains_with_tls() {
         let dump = json!({"configs": [{"@type": "type.googleapis.com/envoy.admin.v3.BootstrapConfigDump"}, {"dynamic_listeners": [
             {"name": "ingress", "active_state": {"listener": {"name": "ingress", "address": {"socket_address": {"port_value": 10001}},
                 "filter_chains": [{"filter_chain_match": {"server_names": ["sni.a"]}}, {"transport_socket": {"name": "tls"}}]}}},
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_endpoint_is_named_and_a_new_one_is_no_loss() {
+    fn only_removed_endpoints_are_reported_as_lost() {
         let host = |ip: &str| json!({"endpoint": {"address": {"socket_address": {"address": ip, "port_value": 8080}}}});
         let clusters = |hosts: Vec<Value>| {
             let cluster = json!({"cluster_name": "k", "endpoints": [{"lb_endpoints": hosts}]});

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn every_damage_changes_its_files_alone_and_can_be_undone() {
+    fn damage_changes_only_its_files_and_can_be_undone() {
         let dir = tempfile::tempdir().unwrap();
         let (folder, files) = folder(dir.path());
         let before = contents(&files);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_goes_over_files_and_takes_no_less_than_it_must() {
+    fn tail_truncation_spans_several_files() {
         let dir = tempfile::tempdir().unwrap();
         let (folder, files) = folder(dir.path());
         let lengths = |harm| {
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_cannot_be_damaged() {
+    fn damaging_missing_or_short_files_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let (folder, _) = folder(dir.path());
         let error = |harm, suffix| format!("{}", damage("it", ("log", suffix), harm, NAMES_LOG).begin(&folder).unwrap_err());

@@ -80,7 +80,7 @@ mod tests {
     const NODES: [u64; 3] = [1, 2, 3];
 
     #[test]
-    fn three_nodes_have_64_and_37_of_them_leave_two_that_are_joined() {
+    fn three_nodes_have_64_partitions_of_which_37_keep_quorum() {
         let all = Partition::all(&NODES);
         assert_eq!((all.len(), all.iter().collect::<BTreeSet<_>>().len()), (64, 64));
         // A pair of nodes is connected in both directions in 1 of 4 partitions. There are three pairs, so at least one pair is connected in
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_hears_nothing_has_no_majority_and_the_others_have() {
+    fn node_with_inbound_links_cut_has_no_majority() {
         let deaf = Partition::of_one(2, &NODES, false, true);
         assert_eq!(deaf.to_string(), "cut 1->2 3->2");
         assert!(!deaf.has_majority(2, &NODES) && deaf.has_majority(1, &NODES));

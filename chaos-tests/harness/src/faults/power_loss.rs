@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_synced_is_gone_and_all_else_stays() {
+    fn power_loss_damages_only_unsynced_data() {
         let dir = tempfile::tempdir().unwrap();
         let shim = Shim::build(dir.path()).unwrap();
         let folder = dir.path().canonicalize().unwrap().join("node");
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn sectors_lie_where_the_disk_has_them() {
+    fn byte_range_is_split_at_sector_boundaries() {
         let parts: Vec<_> = sectors(500, 1100).collect();
         assert_eq!(parts, [500..512, 512..1024, 1024..1100]);
         assert_eq!(sectors(512, 1024).count(), 1);

@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn in_fair_weather_everything_passes_both_ways_and_so_does_the_end() {
+    async fn healthy_link_forwards_data_and_eof_both_ways() {
         let (mut client, mut server, link) = raw().await;
         let sent: Vec<u8> = (0..1_000_000u32).map(|n| (n % 251) as u8).collect();
         let (wrote, read) = tokio::join!(client.write_all(&sent), got(&mut server, sent.len()));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_one_way_holds_what_goes_that_way_and_delivers_it_afterwards() {
+    async fn one_way_hold_delays_data_until_released() {
         for (weather, arrives) in [(LinkFaults::HOLD_REQUESTS, false), (LinkFaults::HOLD_RESPONSES, true)] {
             let (mut client, mut server, link) = raw().await;
             link.set(weather);
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_half_open_link_takes_connections_and_says_nothing_until_it_ends() {
+    async fn silent_link_accepts_connections_and_forwards_nothing_until_healed() {
         let (workload, link, api) = link().await;
         link.set(LinkFaults::SILENT);
         let hasty = api.fork().with_mode(Mode::NewConnection).with_deadline(SHORT);
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_resets_open_connections_and_refuses_new_ones() {
+    async fn cut_resets_open_connections_and_refuses_new_ones() {
         let (mut client, mut server, link) = raw().await;
         link.set(LinkFaults::CUT);
         for stream in [&mut client, &mut server] {
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_delay_adds_to_each_way_and_keeps_the_order() {
+    async fn delay_applies_in_each_direction_and_keeps_order() {
         let (mut client, mut server, link) = raw().await;
         let each = Duration::from_millis(200);
         link.set(LinkFaults::slow(each));
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_delay_keeps_the_throughput() {
+    async fn delay_keeps_the_throughput() {
         let delay = Duration::from_millis(200);
         let (_weather, seen) = watch::channel(LinkFaults::slow(delay));
         let (sent, mut received, start) = (vec![7; 30 * PIECE], Vec::new(), Instant::now());
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_behind_the_link_is_a_reset_and_dropping_it_frees_the_address() {
+    async fn dead_upstream_resets_and_dropped_link_frees_its_address() {
         ursa_test_kit::network::isolate();
         let (workload, link, api) = link().await;
         workload.stop().await;

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn every_effect_is_seen_and_ends() {
+    fn each_injected_io_fault_takes_effect_and_ends() {
         let dir = tempfile::tempdir().unwrap();
         let (shim, file) = (Shim::build(dir.path()).unwrap(), dir.path().join("file"));
         let open = format!(
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_after_the_last_sync_is_known() {
+    fn shim_records_the_last_synced_length() {
         let dir = tempfile::tempdir().unwrap();
         let (shim, file) = (Shim::build(dir.path()).unwrap(), dir.path().canonicalize().unwrap().join("file"));
         let script = format!(
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_keeps_what_was_synced_under_another_name() {
+    fn synced_length_follows_a_renamed_file() {
         let dir = tempfile::tempdir().unwrap();
         let (shim, folder) = (Shim::build(dir.path()).unwrap(), dir.path().canonicalize().unwrap());
         let path = |name: &str| folder.join(name).display().to_string();

@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zone_is_online_while_a_subscription_is_open() {
+    fn zone_is_online_while_a_subscription_is_open() {
         let overview = json!({"total": 3, "next": null, "items": [
             {"type": "ZoneOverview", "name": "east", "zone": {}, "zoneInsight": {"subscriptions": [
                 {"connectTime": "2026-11-21T04:00:00Z", "disconnectTime": "2026-11-21T04:00:01Z"}, {"connectTime": "2026-11-21T04:00:02Z"}]}},

@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn configurations_are_yaml_and_say_what_was_meant() {
+    fn generated_configs_are_yaml_with_the_topologys_addresses() {
         let dir = tempfile::tempdir().unwrap();
         let (places, topology) = (places(dir.path()), Topology::default());
         let spec = places.zone(&topology, topology.zone("west")).unwrap();
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_of_the_store_are_written_where_they_are_asked_for_alone() {
+    fn store_sizes_are_configured_only_when_requested() {
         let dir = tempfile::tempdir().unwrap();
         let (mut places, topology) = (places(dir.path()), Topology::default());
         let store = |places: &Paths| {
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_names_its_members_and_a_link_takes_the_place_of_an_address() {
+    fn cluster_config_lists_members_and_uses_link_addresses() {
         let dir = tempfile::tempdir().unwrap();
         let (places, mut topology) = (places(dir.path()), Topology::with_globals(3));
         topology.links.nodes.insert((2, 3), "127.0.100.1:7023".parse().unwrap());

@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spare_joins_its_zone() {
+    fn spare_proxy_can_be_added_to_its_zone() {
         let mut topology = Topology::with_globals(3);
         let addresses: BTreeSet<_> = topology.addresses().into_iter().collect();
         for spare in ["backend-west-2", "zone-ingress-west-2", "backend-east-2", "zone-ingress-east-2"] {
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn no_address_is_used_twice_and_no_process_has_two_names() {
+    fn addresses_and_proxy_names_are_unique() {
         let topology = Topology::with_globals(3);
         let addresses = topology.addresses();
         assert_eq!(addresses.iter().map(|(a, _)| a).collect::<BTreeSet<_>>().len(), addresses.len());

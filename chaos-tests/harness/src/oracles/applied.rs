@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_that_was_there_all_the_time_must_have_it() {
+    fn connected_zone_must_store_each_revision_reported_as_applied() {
         let good = said(&[claim("1", "1", Some(7)), claim("1", "1", Some(9))]);
         assert_eq!((good.looks, good.holds()), (2, Some(true)));
         let bad = said(&[claim("1", "1", Some(6)), claim("1", "1", Some(9))]);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_could_be_compared_is_no_pass() {
+    fn oracle_fails_if_no_claim_could_be_checked() {
         // Neither write can be checked against the zone's stored revision. During the first write the zone reconnected, and during the
         // second it disconnected.
         let vacuous = said(&[claim("1", "2", Some(6)), claim("1", "1", None)]);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn only_zones_that_are_connected_and_report_count() {
+    fn only_online_reporting_zones_count() {
         let zone = |name: &str, online: bool, reports: bool| json!({"name": name, "online": online, "reports": reports, "stored": 5});
         let applied = json!({"zones": [zone("a", true, true), zone("b", false, true), zone("c", true, false)]});
         assert_eq!(stored_in(&applied), BTreeMap::from([("a".to_owned(), 5)]));

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn one_leader_per_term_and_no_way_back() {
+    fn oracle_detects_two_leaders_or_a_decreasing_term() {
         let good = [
             seen(1, 1, Some(1)),
             seen(2, 1, Some(1)),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn at_the_end_all_agree() {
+    fn oracle_detects_final_disagreement_on_leader_or_term() {
         assert_eq!(disagreement(&[seen(1, 2, Some(2)), seen(2, 2, Some(2))]), None);
         assert!(disagreement(&[]).is_some());
         assert!(disagreement(&[seen(1, 2, None)]).is_some());
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_from_the_answer() {
+    fn node_status_is_parsed_from_the_response() {
         let mut answer = json!({"nodeId": 2, "term": 7, "role": "leader", "leader": 2, "quorum": true, "history": "h",
             "revision": 9, "admitted": true});
         let read = NodeStatus::of(&answer).unwrap();

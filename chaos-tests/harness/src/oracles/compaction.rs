@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_only_grows_is_found() {
+    fn oracle_detects_a_log_that_is_never_compacted() {
         let good = kept(1000, Some(900), Some(700));
         assert_eq!(wrong(&[good.clone(), kept(1000, Some(900), None)], 200), Some(Vec::new()));
         assert_eq!(wrong(&[good.clone(), kept(1000, None, None)], 200).unwrap().len(), 1);
@@ -88,14 +88,14 @@ mod tests {
     }
 
     #[test]
-    fn a_short_log_is_not_judged() {
+    fn oracle_skips_a_short_log() {
         assert_eq!(wrong(&[kept(599, None, None)], 200), None);
         assert_eq!(wrong(&[], 200), None);
         assert!(wrong(&[kept(600, None, None)], 200).is_some());
     }
 
     #[test]
-    fn it_is_read_from_the_answer() {
+    fn log_indexes_are_parsed_from_the_response() {
         let answer = json!({"lastLog": 9, "applied": 9, "snapshot": 5, "purged": null});
         assert_eq!(LogIndexes::of("a", &answer), Some(kept(9, Some(5), None)));
         assert_eq!(LogIndexes::of("a", &json!({"snapshot": 5})), None);

@@ -48,7 +48,7 @@ mod tests {
     const CUT: Expected = Expected::Refused("/log");
 
     #[test]
-    fn a_node_that_forgets_what_it_had_confirmed_is_found() {
+    fn oracle_detects_a_node_that_starts_without_acknowledged_data() {
         let refused = Outcome::Refused("the log is not all of it".into());
         assert!(judged(CUT, &refused).is_ok());
         assert!(judged(CUT, &Outcome::Started).unwrap_err().contains("lacks what it had confirmed"));
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_which_file_it_is_about() {
+    fn startup_refusal_must_name_the_damaged_file() {
         let told = |cause: &str| {
             format!(
                 "INFO /a/log/1.log\nError: store in /a/log/node\n\nCaused by:\n    {cause}\n\nStack backtrace:\n  at src/log/mod.rs:1\n"

@@ -142,7 +142,7 @@ mod tests {
     const NODES: [u64; 3] = [1, 2, 3];
 
     #[test]
-    fn what_is_expected_depends_on_who_leads() {
+    fn expected_partition_outcome_depends_on_the_leader() {
         let alone = Partition::of_one(2, &NODES, true, true);
         assert_eq!(expected(&alone, &NODES, 1), Expected::Stays);
         assert_eq!(expected(&alone, &NODES, 2), Expected::Fails);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_without_need_is_wrong_and_so_is_a_pause_that_is_too_long() {
+    fn oracle_detects_needless_election_and_long_write_pause() {
         let ms = Duration::from_millis;
         let seen = |after: (u64, u64), accepted: Option<u64>| Observation {
             before: (1, 4),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_without_need_may_be_tried_once_more_and_nothing_else_may() {
+    fn only_a_needless_election_is_retried_once() {
         let counted = |found: &[Option<Wrong>]| {
             let (mut tries, mut counted) = (Tries::default(), Vec::new());
             for one in found {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_return_that_takes_too_long_or_never_comes_is_named() {
+    fn oracle_detects_late_or_missing_recovery() {
         let back = |after: &str, accepted: Option<u64>| Recovery {
             after: after.into(),
             accepted: accepted.map(Duration::from_millis),

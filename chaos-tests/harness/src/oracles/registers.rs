@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn good_histories_pass() {
+    fn consistent_register_histories_pass() {
         let good = three()
             .read("a", 0, 0, 5) // not written yet
             .read("b", 1, 1, 6) // the write of 1 is in flight, so 0 and 1 are both valid
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_acknowledged_write_is_found() {
+    fn oracle_detects_a_lost_acknowledged_write() {
         assert_eq!(three().read("a", 1, 31, 35).wrongs(), [Wrong::Missing { acked: 2 }]);
         assert_eq!(three().read("a", 0, 90, 95).wrongs(), [Wrong::Missing { acked: 2 }]);
         // A read that starts exactly when value 2 is acknowledged may return value 1 or value 2.
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_from_nowhere_is_found() {
+    fn oracle_detects_a_value_that_was_never_written() {
         assert_eq!(three().read("a", 2, 11, 19).wrongs(), [Wrong::Invented { attempted: 1 }]);
         assert_eq!(three().read("a", 4, 50, 60).wrongs(), [Wrong::Invented { attempted: 3 }]);
         assert_eq!(
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_goes_back_is_found() {
+    fn oracle_detects_non_monotonic_reads() {
         // The unacknowledged value 3 has been read once, so from then on it counts as written.
         let back = three().read("a", 3, 50, 55).read("a", 2, 60, 65);
         assert_eq!(back.wrongs(), [Wrong::WentBack { before: 3 }]);
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn two_clients_that_disagree_on_the_order_are_found() {
+    fn oracle_detects_clients_that_disagree_on_write_order() {
         let inverted = three().read("a", 3, 50, 55).read("b", 2, 60, 65);
         let wrong = Wrong::Inverted {
             before: 3,
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_do_not_mix() {
+    fn each_key_is_checked_separately() {
         let mut two = three();
         let mut other = three().1;
         other.writes.iter_mut().for_each(|w| w.key = "other".into());
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "was begun before")]
-    fn a_writer_that_does_not_wait_is_a_fault_of_the_test() {
+    fn overlapping_writes_of_one_writer_panic() {
         let _judged = HistoryBuilder::new().write(1, 0, None).write(2, 5, Some(6)).1.violations();
     }
 }

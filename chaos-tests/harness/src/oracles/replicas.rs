@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_difference_is_found() {
+    fn oracle_detects_differing_missing_and_extra_keys() {
         let same = [node("a", 7, &[("x", 1), ("y", 2)]), node("b", 7, &[("x", 1), ("y", 2)])];
         assert!(comparable(&same) && differences(&same).is_empty());
         assert!(!comparable(&[node("a", 7, &[]), node("b", 8, &[])]));

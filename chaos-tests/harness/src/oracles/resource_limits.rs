@@ -134,7 +134,7 @@ mod tests {
     use crate::processes::{POLL, Poll, Spec, wait_until};
 
     #[test]
-    fn who_is_over_its_cap_is_named() {
+    fn processes_over_a_resource_limit_are_named() {
         let used = |memory, disk, log| Used { memory, disk, log };
         let most = BTreeMap::from([
             ("fine".to_owned(), used(MEMORY, DISK, LOG)),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn memory_and_disk_of_a_process_are_seen() {
+    async fn memory_and_disk_of_a_process_are_measured() {
         let dir = tempfile::tempdir().unwrap();
         let fleet = Fleet::new(dir.path()).unwrap();
         std::fs::create_dir_all(fleet.dir().join("a/deep")).unwrap();

@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn good_stories_pass() {
+    fn consistent_watch_streams_pass() {
         assert_eq!(beside(good("two")), Vec::<String>::new());
         let further = story(
             "two",
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn who_tells_only_a_part_of_it_is_found_unless_that_is_excused() {
+    fn incomplete_watch_stream_fails_unless_excused() {
         let late = story("two", vec![batch(5, 9, &[(6, "b"), (8, "a")])]);
         assert_eq!(beside(late), ["two tells nothing about revision 4, at which a was acknowledged"]);
         let silent = story("two", Vec::new());
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_repeats_and_disorder_are_found() {
+    fn oracle_detects_gaps_repeats_and_reordering() {
         let found = |batches| beside(story("two", batches)).join("; ");
         let gap = found(vec![batch(3, 9, &[(4, "a"), (8, "a")])]);
         assert_eq!(gap, "two leaves out revision 6, of which one tells");
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_disagree_are_found() {
+    fn oracle_detects_nodes_that_report_different_changes() {
         let other = story("two", vec![batch(3, 9, &[(4, "a"), (6, "c"), (8, "a")])]);
         assert!(beside(other).join("; ").contains("different changes of revision 6"));
         let alien = Batch {
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_write_that_nobody_tells_of_is_found() {
+    fn oracle_detects_acknowledged_write_missing_from_streams() {
         let acknowledged = |revision, name: &str| {
             let write = Acknowledged {
                 revision,
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_do_not_add_up_are_found() {
+    fn oracle_detects_inconsistent_before_and_after_values() {
         let changed = |before: Option<u64>, after: Option<u64>| Changed {
             key: "T a".into(),
             before: before.map(|n| json!(n)),

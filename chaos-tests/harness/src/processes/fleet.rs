@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unasked_end_is_told_with_the_log() {
+    async fn unexpected_exit_is_reported_with_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let fleet = Fleet::new(dir.path()).unwrap();
         fleet.start(shell("a", "echo something broke; exit 3")).unwrap();
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_asked_end_is_no_fault_and_a_deaf_process_is_killed() {
+    async fn requested_stop_is_no_fault_and_ignored_sigterm_kills() {
         let dir = tempfile::tempdir().unwrap();
         let fleet = Fleet::new(dir.path()).unwrap();
         fleet
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_envoy_that_was_restarted_is_noticed() {
+    async fn envoy_that_was_restarted_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
         let envoy = dir.path().join("envoy");
         std::fs::copy("/bin/sleep", &envoy).unwrap();
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_environment_is_clean() {
+    async fn child_process_inherits_no_cargo_environment() {
         let dir = tempfile::tempdir().unwrap();
         let fleet = Fleet::new(dir.path()).unwrap();
         fleet.start(shell("env", "env | cut -d= -f1 | sort").env("ADDED", "1")).unwrap();

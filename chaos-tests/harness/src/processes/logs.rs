@@ -155,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn it_finds_panics_warnings_and_errors_in_both_formats() {
+    fn log_scan_finds_panics_warnings_and_errors_in_both_formats() {
         let found = scanned(usize::MAX, &[]);
         assert_eq!(found.crashes.iter().map(|f| f.line).collect::<Vec<_>>(), [4, 5]);
         assert_eq!(found.warnings.iter().map(|f| f.line).collect::<Vec<_>>(), [2, 3, 6]);
     }
 
     #[test]
-    fn a_rule_allows_and_the_shutdown_does_not_count() {
+    fn log_scan_skips_allowed_warnings_and_the_shutdown() {
         let rule = Allowed {
             process: "zone-cp",
             text: "stream lost",
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_new_in_a_log_is_told_alone() {
+    fn log_is_read_from_the_given_offset() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.log");
         std::fs::write(&path, "old\nnew\n").unwrap();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_log_is_a_finding() {
+    fn missing_log_is_a_finding() {
         let dir = tempfile::tempdir().unwrap();
         let found = scan_until(dir.path(), &BTreeMap::from([("ghost".to_owned(), 1)]), &[]);
         assert_eq!(found.warnings.len(), 1);

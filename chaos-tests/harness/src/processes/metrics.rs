@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_sums_over_labels_and_knows_zero_from_unknown() {
+    fn metric_sum_covers_all_labels_and_distinguishes_zero_from_absent() {
         let metrics = Metrics::parse(
             "# TYPE ursa_xds_nacks counter\nursa_xds_nacks_total{type_url=\"a\"} 2\nursa_xds_nacks_total{type_url=\"b}\\\" 9\"} 1 # {x=\"y\"} 1\n\
              # TYPE ursa_kds_nack counter\nup 1\n# EOF\n",

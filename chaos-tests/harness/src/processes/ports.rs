@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_names_every_address_in_use_and_keeps_none() {
+    fn port_check_names_used_addresses_and_holds_none() {
         let free = ursa_test_kit::network::next_address();
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
         let error = require_free([(held.local_addr().unwrap(), "global-cp API"), (free, "nobody")]).unwrap_err();

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_may_contain_anything() {
+    fn stat_parser_accepts_any_command_name() {
         let rest = "S 42 1 1 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 777 1 1";
         let stat = parse_stat(7, &format!("7 (a) b (c) {rest}")).unwrap();
         assert_eq!((stat.command.as_str(), stat.parent, stat.id.started), ("a) b (c", 42, 777));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_alive_and_the_same() {
+    fn own_process_has_a_stable_identity() {
         let me = i32::try_from(std::process::id()).unwrap();
         assert_eq!(identity(me), identity(me));
         assert!(identity(me).is_some());

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn each_entry_is_taken_once_and_a_gap_is_an_error() {
+    fn stage_entries_are_deduplicated_and_a_gap_is_an_error() {
         let mut stages = Stages::new(Api::new(Target::Unix("/nowhere".into())));
         stages.take(page(1, &[1, 2, 3])).unwrap();
         stages.take(page(1, &[3, 4])).unwrap();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_is_the_one_of_the_diagnostics_port() {
+    fn stage_page_parses_the_diagnostics_port_format() {
         let json = r#"{"oldest":1,"entries":[{"seq":1,"history":"h","revision":7,"stage":"committed","subject":"","at_unix_ns":1763000000000000000}]}"#;
         let page: Page = serde_json::from_str(json).unwrap();
         assert_eq!(

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_returns_what_was_seen_and_the_time_it_took() {
+    async fn wait_returns_the_value_and_elapsed_time() {
         let mut looks = 0;
         let (seen, took) = wait_until("the third look", Duration::from_secs(1), POLL, async || {
             looks += 1;
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_error_says_what_was_missing() {
+    async fn timeout_error_names_the_goal_and_last_state() {
         let error = wait_until::<(), _>("rain", Duration::from_millis(20), POLL, async || Ok(Poll::NotYet("sun".into())))
             .await
             .unwrap_err();
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_look_that_hangs_is_cut_off() {
+    async fn hanging_poll_times_out() {
         let error = wait_until::<(), _>("an answer", Duration::from_secs(2), POLL, async || std::future::pending().await)
             .await
             .unwrap_err();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_error_ends_the_wait_at_once() {
+    async fn error_ends_the_wait_at_once() {
         let start = Instant::now();
         let error = wait_until::<(), _>("a sign", Duration::from_secs(60), POLL, async || anyhow::bail!("it died"))
             .await
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_error_is_only_a_look_while_faults_are_under_way() {
+    async fn wait_through_retries_errors_until_the_deadline() {
         let mut looks = 0;
         let look = async || {
             looks += 1;
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pace_keeps_its_rate_and_catches_up() {
+    async fn pacer_keeps_its_rate_and_catches_up() {
         let start = Instant::now();
         let mut pace = Pace::every(Duration::from_millis(10));
         for _ in 0..3 {

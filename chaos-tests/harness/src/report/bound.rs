@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missed_aim_is_printed_and_only_a_missed_limit_fails() {
+    fn missed_target_is_printed_and_only_missed_limit_fails() {
         let (mut report, bound) = (Report::quiet("bench"), Bound { aim: 1.0, limit: 2.0 });
         for (name, figure) in [("a", 1.0), ("b", 2.0), ("c", 2.1), ("d", f64::NAN)] {
             report.judge(name, figure, bound, "");

@@ -353,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_failed_stays_failed_and_nothing_checked_is_no_success() {
+    fn report_fails_with_a_failed_check_or_no_checks() {
         let mut report = Report::quiet("demo");
         assert_eq!(report.result(), (0, 1));
         report.step("1. first");
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_holds_steps_checks_and_times() {
+    fn json_holds_steps_checks_and_times() {
         let mut report = Report::quiet("demo");
         report.about("cores", 2);
         report.step("1. first");

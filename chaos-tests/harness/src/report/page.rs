@@ -155,7 +155,7 @@ mod tests {
     use crate::times::Times;
 
     #[test]
-    fn the_page_shows_faults_verdicts_times_and_the_command() {
+    fn page_shows_faults_verdicts_times_and_the_command() {
         let dir = tempfile::tempdir().unwrap();
         let mut report = Report::quiet("partitions");
         report.about("command", "make chaos SCENARIO=partitions SEED=7");

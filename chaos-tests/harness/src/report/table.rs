@@ -45,7 +45,7 @@ mod tests {
     use crate::times::Times;
 
     #[test]
-    fn digits_follow_size() {
+    fn milliseconds_have_three_significant_digits() {
         let shown = [1_234, 12_345, 123_456].map(|us| milliseconds(Duration::from_micros(us)));
         assert_eq!(shown, ["1.23 ms", "12.3 ms", "123 ms"]);
     }

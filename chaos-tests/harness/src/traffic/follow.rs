@@ -294,7 +294,7 @@ mod tests {
     use crate::client::Target;
 
     #[test]
-    fn what_was_changed_back_is_the_same_content() {
+    fn content_comparison_ignores_timestamps() {
         let at = |time: &str, value: u64| json!({"name": "x", "creationTime": time, "modificationTime": time, "spec": {"n": value}});
         assert_eq!(content(&at("a", 1)), content(&at("b", 1)));
         assert_ne!(content(&at("a", 1)), content(&at("a", 2)));
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_follower_is_told_everything_up_to_the_revision_that_it_is_stopped_at() {
+    async fn follower_reads_all_changes_up_to_its_stop_revision() {
         let mut server = JoinSet::new();
         let (node, api) = started(&mut server).await;
         let followers = Followers::begin(&[api], "default").await.unwrap();
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_has_to_begin_anew_at_its_very_end_is_found() {
+    async fn follower_resync_at_the_last_revision_is_reported() {
         let mut server = JoinSet::new();
         let (node, api) = started(&mut server).await;
         let followers = Followers::begin(&[api], "default").await.unwrap();
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_dies_is_found() {
+    async fn panicked_follower_is_reported() {
         let mut server = JoinSet::new();
         let (_node, api) = started(&mut server).await;
         let name = api.target().to_string();

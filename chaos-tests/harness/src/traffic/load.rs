@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_sends_at_its_rate_and_counts_by_label() {
+    async fn load_keeps_its_rate_and_counts_by_label() {
         let workload = Workload::start(Config::local("a", "west")).await.unwrap();
         let start = Instant::now();
         let kept = Load::exactly(plan(Target::Tcp(workload.address()), 500, Mode::KeptAlive), 100).await;
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dead_server_fails_every_request_and_the_load_goes_on() {
+    async fn dead_server_fails_every_request_and_the_load_goes_on() {
         let workload = Workload::start(Config::local("a", "west")).await.unwrap();
         let address = workload.address();
         let load = Load::start(plan(Target::Tcp(address), 200, Mode::KeptAlive));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_is_a_failure_after_the_limit_and_does_not_stop_the_load() {
+    async fn timeouts_count_as_failures_and_do_not_stop_the_load() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut plan = plan(Target::Tcp(silent.local_addr().unwrap()), 1000, Mode::KeptAlive);
         plan.template.within = crate::traffic::LIMIT;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_backlog_pauses_the_load_and_excuses_no_failure() {
+    async fn full_backlog_skips_requests_and_still_counts_failures() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut plan = plan(Target::Tcp(silent.local_addr().unwrap()), 10, Mode::KeptAlive);
         plan.template.within = Duration::from_millis(950);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_is_not_expected_is_a_failure() {
+    async fn answer_that_is_not_expected_is_a_failure() {
         let workload = Workload::start(Config::local("a", "west")).await.unwrap();
         let judge: Judge = Arc::new(|answer| Err(format!("got {}", answer.status)));
         let outcome = Load::exactly(

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_write_after_a_fault_is_found_even_while_a_node_says_nothing() {
+    async fn probe_finds_first_write_after_fault_despite_a_hung_node() {
         let (takes, mut server) = (Arc::new(AtomicBool::new(true)), JoinSet::new());
         let nodes = [
             node(takes.clone(), &mut server).await,
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_counts_from_and_to_the_ends() {
+    fn longest_pause_includes_both_ends_of_the_window() {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let pause = |until: u64| longest_pause([at(10), at(30)].into_iter(), at(0), at(until)).as_millis();

@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_right_store_passes() {
+    async fn correct_store_has_no_violations() {
         let (history, costs) = judged(Store::default(), Retry::SameId).await;
         assert!(history.violations().is_empty(), "{}", history.violations()[0]);
         assert_eq!(
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_attempt_without_an_answer_is_sent_again_or_ends_its_key() {
+    async fn unanswered_write_is_retried_or_retires_its_key() {
         let fails = || Store {
             fail: 10,
             ..Store::default()
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_store_that_loses_or_lies_is_caught() {
+    async fn lost_writes_and_wrong_reads_are_violations() {
         let (history, _) = judged(
             Store {
                 lose: 20,

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_new_answer_is_timed_and_the_old_one_after_it_seen() {
+    async fn probe_times_the_first_response_under_the_new_rule() {
         let workload = Workload::start(Config::local("a", "west")).await.unwrap();
         let template = RequestTemplate::patient(Target::Tcp(workload.address()));
         let (count, start) = (AtomicUsize::new(0), Instant::now());
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_connections_are_new() {
+    async fn new_connection_mode_opens_one_connection_per_request() {
         let workload = Workload::start(Config::local("a", "west")).await.unwrap();
         let template = RequestTemplate::patient(Target::Tcp(workload.address()));
         let mut probe = Probe::new(Mode::NewConnection);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_that_never_shows_is_an_error() {
+    async fn change_that_never_takes_effect_is_an_error() {
         let workload = Workload::start(Config::local("a", "west")).await.unwrap();
         let template = RequestTemplate::patient(Target::Tcp(workload.address()));
         let error = Probe::new(Mode::KeptAlive)

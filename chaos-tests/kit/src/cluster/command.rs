@@ -129,20 +129,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_gets_its_input_and_a_refusal_is_found_in_both_outputs() {
+    async fn command_gets_stdin_and_its_failure_text_covers_both_outputs() {
         assert_eq!(Command::new("cat").stdin("text").run().await, "text");
         shell("echo out; echo err >&2; exit 1").refused("out\nerr").await;
     }
 
     #[tokio::test]
     #[should_panic(expected = "was not refused")]
-    async fn a_command_that_succeeds_is_not_refused() {
+    async fn command_that_succeeds_is_not_refused() {
         shell("echo forbidden").refused("forbidden").await;
     }
 
     #[tokio::test]
     #[should_panic(expected = "failed, but not with")]
-    async fn the_reason_of_a_refusal_is_not_taken_from_the_arguments() {
+    async fn reason_of_a_refusal_is_not_taken_from_the_arguments() {
         shell("exit 1 # forbidden").refused("forbidden").await;
     }
 }

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seed_decides_which_packets_are_lost() {
+    fn seed_decides_which_packets_are_lost() {
         let lost = |seed| {
             let (mut path, now) = (path(seed, Link::default().loss(0.02)), Instant::now());
             (0..10_000).filter(|_| path.admit(now, 100).is_none()).collect::<Vec<_>>()

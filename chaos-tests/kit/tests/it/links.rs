@@ -80,7 +80,7 @@ impl Datagrams {
 }
 
 #[tokio::test]
-async fn a_call_in_each_protocol_takes_at_least_the_round_trip() {
+async fn call_in_each_protocol_takes_at_least_the_round_trip() {
     let (network, east, west) = two_hosts();
     let check = async |protocol| {
         let (server, caller) = workload(protocol, &east, &west).await;
@@ -94,7 +94,7 @@ async fn a_call_in_each_protocol_takes_at_least_the_round_trip() {
 }
 
 #[tokio::test]
-async fn a_new_rate_slows_both_directions_of_an_open_connection() {
+async fn new_rate_slows_both_directions_of_an_open_connection() {
     let (network, east, west) = two_hosts();
     let (_server, caller) = workload(Protocol::Http1, &east, &west).await;
     assert!(caller.call(Call::default()).await.is_ok());
@@ -114,7 +114,7 @@ async fn packets_keep_their_order_when_the_round_trip_shrinks() {
 }
 
 #[tokio::test]
-async fn the_same_seed_loses_the_same_packets() {
+async fn same_seed_loses_the_same_packets() {
     let received = async |seed| {
         let datagrams = Datagrams::new(seed).await;
         datagrams.set_link(Link::default().loss(0.5));
@@ -128,7 +128,7 @@ async fn the_same_seed_loses_the_same_packets() {
 }
 
 #[tokio::test]
-async fn a_cut_drops_the_packets_of_one_link_until_it_is_restored() {
+async fn cut_drops_the_packets_of_one_link_until_it_is_restored() {
     let datagrams = Datagrams::new(1).await;
     let [east, west, _] = &datagrams.hosts;
     datagrams.network.cut(west, east);
@@ -154,7 +154,7 @@ async fn only_hosts_inside_a_nat_open_connections_through_it() {
 }
 
 #[tokio::test]
-async fn a_call_on_a_forgotten_connection_hangs_and_a_new_connection_works() {
+async fn call_on_a_forgotten_connection_hangs_and_a_new_connection_works() {
     let (network, inside, outside) = two_hosts();
     let nat = network.add_nat(&[&inside], HOUR);
     let (server, caller) = workload(Protocol::Grpc, &inside, &outside).await;
@@ -166,7 +166,7 @@ async fn a_call_on_a_forgotten_connection_hangs_and_a_new_connection_works() {
 }
 
 #[tokio::test]
-async fn a_nat_forgets_an_idle_flow_by_itself() {
+async fn nat_forgets_an_idle_flow_by_itself() {
     let datagrams = Datagrams::new(1).await;
     let ([east, west, _], [_, at_west, _]) = (&datagrams.hosts, &datagrams.sockets);
     datagrams.network.add_nat(&[west], 50 * MS);
@@ -199,7 +199,7 @@ async fn hosts_and_networks_share_no_ports_and_no_route_leads_out() {
 }
 
 #[tokio::test]
-async fn a_server_starts_again_on_its_host() {
+async fn server_starts_again_on_its_host() {
     let (_network, east, west) = two_hosts();
     let (mut server, caller) = workload(Protocol::Http1, &east, &west).await;
     server.stop().await;
@@ -222,7 +222,7 @@ async fn output_after_start(child: &mut Child) -> BufReader<ChildStdout> {
 }
 
 #[tokio::test]
-async fn a_dropped_network_leaves_no_program_and_no_thread() {
+async fn dropped_network_leaves_no_program_and_no_thread() {
     let (network, east, _) = two_hosts();
     let mut command = program_with_a_child();
     command.stdout(Stdio::piped());
@@ -243,7 +243,7 @@ async fn a_dropped_network_leaves_no_program_and_no_thread() {
 }
 
 #[tokio::test]
-async fn a_killed_test_leaves_no_program() {
+async fn killed_test_leaves_no_program() {
     const IS_VICTIM: &str = "URSA_TEST_TO_BE_KILLED";
     let (_network, east, _) = two_hosts();
     if std::env::var_os(IS_VICTIM).is_some() {
@@ -251,7 +251,7 @@ async fn a_killed_test_leaves_no_program() {
         return wait::within("the kill", std::future::pending()).await;
     }
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "links::a_killed_test_leaves_no_program"]);
+    command.args(["--exact", "links::killed_test_leaves_no_program"]);
     let mut test = command.env(IS_VICTIM, "1").stdout(Stdio::piped()).spawn().unwrap();
     let mut output = output_after_start(&mut test).await;
     test.kill().await.unwrap();

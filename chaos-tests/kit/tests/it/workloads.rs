@@ -31,7 +31,7 @@ async fn requests_arrive(server: &Server, count: usize) {
 }
 
 #[tokio::test]
-async fn both_ends_record_a_call() {
+async fn caller_and_server_both_record_a_call() {
     in_each_protocol(async |protocol, server, caller| {
         let outcome = caller.call(Call::post(Body::bytes(300_000)).download(Body::bytes(5_000_000))).await;
         let expected = Outcome {
@@ -51,7 +51,7 @@ async fn both_ends_record_a_call() {
 }
 
 #[tokio::test]
-async fn a_get_carries_its_path_and_headers() {
+async fn get_carries_its_path_and_headers() {
     for protocol in [Protocol::Http1, Protocol::Http2] {
         let (server, caller) = workload(protocol).await;
         let call = Call::default().path("/cart?id=1").header("x-user", "ann").header("host", "shop");
@@ -79,7 +79,7 @@ async fn slow_bodies_and_delays_take_their_time() {
 }
 
 #[tokio::test]
-async fn a_caller_sees_how_the_connection_ended() {
+async fn caller_sees_how_the_connection_ended() {
     in_each_protocol(async |protocol, server, caller| {
         for (fault, failure) in [(Fault::Reset, Failure::Reset), (Fault::Close, Failure::Closed)] {
             server.fail(fault);
@@ -95,7 +95,7 @@ async fn a_caller_sees_how_the_connection_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_body_has_its_headers_and_half_of_its_bytes() {
+async fn cut_body_has_its_headers_and_half_of_its_bytes() {
     in_each_protocol(async |protocol, server, caller| {
         server.fail(Fault::CutBody);
         // An incomplete gRPC message does not count as payload.
@@ -110,7 +110,7 @@ async fn a_cut_body_has_its_headers_and_half_of_its_bytes() {
 }
 
 #[tokio::test]
-async fn a_caller_gives_up_on_a_server_that_hangs() {
+async fn caller_gives_up_on_a_server_that_hangs() {
     in_each_protocol(async |protocol, server, caller| {
         server.fail(Fault::Hang);
         let outcome = caller.call(Call::default().deadline(100 * MS)).await;
@@ -121,7 +121,7 @@ async fn a_caller_gives_up_on_a_server_that_hangs() {
 }
 
 #[tokio::test]
-async fn an_error_status_is_a_complete_answer_that_is_not_ok() {
+async fn error_status_is_a_complete_answer_that_is_not_ok() {
     for (protocol, fault, status, grpc_status, bytes) in [
         (Protocol::Http1, Fault::Status(500), 500, None, 0),
         (Protocol::Http2, Fault::Status(503), 503, None, 0),
@@ -146,12 +146,12 @@ async fn an_error_status_is_a_complete_answer_that_is_not_ok() {
 
 #[tokio::test]
 #[should_panic(expected = "a server of Tcp cannot fail with Status(500)")]
-async fn a_server_refuses_a_fault_that_its_protocol_lacks() {
+async fn server_refuses_a_fault_that_its_protocol_lacks() {
     workload(Protocol::Tcp).await.0.fail(Fault::Status(500));
 }
 
 #[tokio::test]
-async fn a_stopped_server_ends_its_calls_and_refuses_new_ones_until_it_starts_again() {
+async fn stopped_server_ends_its_calls_and_refuses_new_ones_until_it_starts_again() {
     in_each_protocol(async |protocol, mut server, caller| {
         server.fail(Fault::Hang);
         let stop = async {
@@ -173,7 +173,7 @@ async fn a_stopped_server_ends_its_calls_and_refuses_new_ones_until_it_starts_ag
 }
 
 #[tokio::test]
-async fn a_caller_reuses_connections_only_on_request_and_replaces_closed_ones() {
+async fn caller_reuses_connections_only_on_request_and_replaces_closed_ones() {
     in_each_protocol(async |protocol, mut server, caller| {
         let reusing = caller.clone().reuse_connections();
         for caller in [&reusing, &reusing, &caller] {
@@ -208,7 +208,7 @@ async fn instances_have_their_own_names_and_faults() {
 }
 
 #[tokio::test]
-async fn a_server_fails_when_its_dependency_fails() {
+async fn server_fails_when_its_dependency_fails() {
     in_each_protocol(async |protocol, server, caller| {
         let (database, database_caller) = workload(Protocol::Tcp).await;
         server.depend_on(&database_caller, Call::default());
@@ -248,7 +248,7 @@ async fn steady_calls_go_on_beside_a_hung_one_and_each_is_recorded() {
 }
 
 #[tokio::test]
-async fn a_server_that_speaks_first_greets_a_silent_client() {
+async fn server_that_speaks_first_greets_a_silent_client() {
     let (server, _) = workload(Protocol::TcpServerFirst).await;
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
     let mut greeting = [0; 6];
@@ -257,7 +257,7 @@ async fn a_server_that_speaks_first_greets_a_silent_client() {
 }
 
 #[tokio::test]
-async fn a_server_answers_any_http_client() {
+async fn server_answers_any_http_client() {
     let (server, _) = workload(Protocol::Http1).await;
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
     stream.write_all(b"PUT /x HTTP/1.0\r\ncontent-length: 2\r\n\r\nhi").await.unwrap();
@@ -298,7 +298,7 @@ async fn tonic_reads_the_messages_and_statuses_of_a_server() {
 
 /// A draining Envoy sends GOAWAY while a call is open. hyper reports that only when the next call is made.
 #[tokio::test]
-async fn a_call_after_a_goaway_takes_a_new_connection() {
+async fn call_after_a_goaway_takes_a_new_connection() {
     let address = network::next_address();
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     let (held, is_held) = tokio::sync::oneshot::channel();

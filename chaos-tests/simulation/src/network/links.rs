@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_cuts_the_first_to_end_does_not_heal_the_other() {
+    fn ending_one_cut_leaves_an_overlapping_cut() {
         let mut links = links();
         let usual = links.now(1, 2);
         let one = links.put(&[(1, 2), (2, 1)], LinkFault::cut());
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_that_ends_leaves_loss_and_delay_and_the_worst_of_each_holds() {
+    fn overlapping_link_faults_combine_to_the_worst_values() {
         let mut links = links();
         let bad = |delay, loss, twice| LinkFault {
             cut: false,

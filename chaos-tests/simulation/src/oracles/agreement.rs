@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn two_states_at_one_revision_are_seen() {
+    async fn oracle_detects_diverging_states_at_one_revision() {
         let judge = Judge::new(Trace::new(9));
         let agreement = Agreement::new(judge.clone());
         let (one, other) = (state(&[1, 2]), state(&[1, 3]));

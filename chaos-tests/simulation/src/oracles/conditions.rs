@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_committed_write_must_have_found_its_precondition() {
+    async fn committed_write_must_have_met_its_precondition() {
         let done = |id, expect| findings(id, expect, WriteOutcome::Nothing, 0);
         assert_eq!((done("w1", Expect::Absent), done("w1", Expect::Present)), (0, 1));
         assert_eq!((done("w2", Expect::Version(1)), done("w2", Expect::Version(2))), (0, 1));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rejected_write_must_not_have_found_its_precondition() {
+    async fn rejected_write_must_have_failed_its_precondition() {
         let told = |expect, told| findings("w9", expect, told, 0);
         assert_eq!(
             (
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_revision_that_changes_what_was_not_there_is_seen() {
+    async fn oracle_detects_a_change_to_an_absent_key() {
         let found = Judge::new(Trace::new(9));
         let mut revisions = revisions(&found);
         revisions.remove(&2);

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn good_histories_pass() {
+    fn linearizable_histories_pass() {
         let good: [Vec<Operation>; 9] = [
             vec![],
             vec![read(0, 1, 2), write(1, 3, 4), read(1, 5, 6)],
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_histories_do_not() {
+    fn non_linearizable_histories_fail() {
         let bad: [Vec<Operation>; 9] = [
             // A value that was never written.
             vec![read(7, 1, 2)],
@@ -287,7 +287,7 @@ mod tests {
 
     /// Checks that a long history of a correct register is linearizable, and that it is not after one response is falsified.
     #[test]
-    fn long_histories_are_decided_and_one_wrong_answer_is_found() {
+    fn long_history_passes_until_one_response_is_falsified() {
         use rand::rngs::StdRng;
         use rand::{RngExt, SeedableRng};
         for seed in 0..40 {

@@ -41,7 +41,7 @@ mod tests {
     use crate::trace::Trace;
 
     #[tokio::test]
-    async fn a_panic_that_was_caught_is_seen() {
+    async fn oracle_detects_a_caught_panic() {
         let judge = Judge::new(Trace::new(1));
         watch();
         let _ = std::panic::catch_unwind(|| panic!("of this test"));

@@ -278,7 +278,7 @@ mod tests {
 
     /// A node outside the majority starts an election.
     #[test]
-    fn an_election_outside_of_an_undisturbed_majority_is_seen() {
+    fn oracle_detects_election_by_node_outside_a_healthy_majority() {
         let calm = std::iter::repeat_n(shot(Some(1), 1, &[(1, 2)]), 30);
         let mut lonely = shot(Some(1), 1, &[(1, 2)]);
         lonely.nodes.get_mut(&3).unwrap().term = 2;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_that_waited_for_its_disk_is_allowed() {
+    fn election_after_a_disk_delayed_vote_is_allowed() {
         let ill = |mut shot: Observation| {
             shot.nodes.get_mut(&3).unwrap().ill = true;
             shot
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_that_has_not_heard_of_a_new_leader_may_replace_it() {
+    fn oracle_allows_reelection_only_by_a_node_unaware_of_the_new_leader() {
         // Node 1 leads term 2 for `led` observations, and then node 2 goes to term 3.
         let findings = |led, knows_leader| {
             let mut new = shot(Some(1), 2, &ALL);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_without_a_leader_is_seen_once() {
+    fn leaderless_majority_is_reported_once() {
         let none = |n| std::iter::repeat_n(shot(None, 1, &ALL), n);
         assert_eq!(judge(none(20)), Vec::<String>::new());
         assert_eq!(judge(none(60)).len(), 1);
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_one_in_the_eyes_of_all_of_its_members() {
+    fn majority_counts_only_if_all_its_members_agree_on_voters() {
         let with = |voters: &[&[u64]]| {
             let mut shot = shot(None, 1, &[(1, 2)]);
             let sets = voters.iter().map(|set| set.iter().copied().collect());
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_within_an_undisturbed_majority_is_seen() {
+    fn oracle_detects_election_within_a_healthy_majority() {
         let calm = std::iter::repeat_n(shot(Some(1), 1, &[(1, 2)]), 30);
         assert_eq!(judge(calm.clone()), Vec::<String>::new());
         assert_eq!(judge(calm.clone().chain([shot(None, 2, &[(1, 2)])])).len(), 1);

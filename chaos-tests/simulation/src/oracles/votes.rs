@@ -157,7 +157,7 @@ mod tests {
     use crate::trace::Trace;
 
     #[tokio::test]
-    async fn two_votes_and_two_leaders_of_a_term_are_seen() {
+    async fn oracle_detects_double_votes_and_two_leaders_per_term() {
         let judge = Judge::new(Trace::new(9));
         let votes = Votes::new(judge.clone());
         votes.voted(1, 4, 2);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_vote_of_a_node_that_has_lost_its_folder_is_seen() {
+    async fn oracle_detects_a_vote_after_data_loss() {
         let judge = Judge::new(Trace::new(9));
         let votes = Votes::new(judge.clone());
         votes.voted(1, 4, 2);

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_acknowledged_write_must_be_there_once() {
+    async fn acknowledged_write_must_be_stored_exactly_once() {
         assert_eq!(findings(WriteOutcome::Done(7), &[7]), 0);
         assert_eq!(findings(WriteOutcome::Done(7), &[]), 1, "lost");
         assert_eq!(findings(WriteOutcome::Done(2), &[]), 0, "forgotten by compaction");

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_power_loss_takes_something_and_only_what_was_not_synced() {
+    fn only_power_loss_drops_unsynced_data() {
         let lost = |sync, how: End| {
             let (disk, effects) = with(sync);
             // Try several times, because a single power loss may happen to lose nothing.

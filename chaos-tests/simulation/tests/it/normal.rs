@@ -21,7 +21,7 @@ fn features(args: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn only_a_build_that_asks_for_them_has_defects() {
+fn defects_feature_is_off_by_default() {
     let normal = features(&["--workspace"]);
     assert!(!normal.iter().any(|feature| feature == "defects"), "{normal:?}");
     let asked = features(&["-p", "ursa-simulation", "--features", "defects"]);
@@ -29,7 +29,7 @@ fn only_a_build_that_asks_for_them_has_defects() {
 }
 
 #[test]
-fn a_build_says_whether_it_can_be_wrong() {
+fn enabling_a_defect_needs_the_defects_feature() {
     assert_eq!(defects::COMPILED, cfg!(feature = "defects"));
     let run = Command::new(env!("CARGO_BIN_EXE_simulate"))
         .args(["one", "--seed", "1", "--seconds", "1", "--json", "--defect", "vote-forgotten"])

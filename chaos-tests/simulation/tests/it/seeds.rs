@@ -102,7 +102,7 @@ fn two_hundred_seeds_pass() {
 
 /// In this seed, a node's disk begins to refuse writes while its store closes.
 #[test]
-fn a_store_closes_although_its_disk_begins_to_refuse() {
+fn store_closes_although_its_disk_begins_to_fail_writes() {
     let report = batch(283..284, 12, 1).one(283);
     assert!(report.is_good(), "{}", failure(&report, 12));
     assert!(report.done.effects.refused_writes > 0, "the seed no longer has this fault");
@@ -110,7 +110,7 @@ fn a_store_closes_although_its_disk_begins_to_refuse() {
 
 /// In this seed, an isolated leader begins a transfer, is replaced, and leads again before the transfer times out.
 #[test]
-fn a_failed_transfer_does_not_end_a_later_term() {
+fn failed_leadership_transfer_does_not_end_a_later_term() {
     let report = batch(2637..2638, 12, 1).one(2637);
     assert!(report.is_good(), "{}", failure(&report, 12));
     assert!(report.done.returned > 0, "the seed no longer has this fault");
@@ -118,13 +118,13 @@ fn a_failed_transfer_does_not_end_a_later_term() {
 
 /// In this seed, a restarted group splits its vote. The loser gets a pre-vote 2 ms before the winner is elected, and replaces the winner.
 #[test]
-fn a_pre_vote_that_crosses_the_first_heartbeat_loses_no_write() {
+fn pre_vote_that_crosses_the_first_heartbeat_loses_no_write() {
     let report = batch(2947..2948, 12, 1).one(2947);
     assert!(report.is_good(), "{}", failure(&report, 12));
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace() {
+fn same_seed_gives_the_same_trace() {
     let seeds = 1001..1009;
     let mut together = Vec::new();
     batch(seeds.clone(), 4, 4).run(|report| {
@@ -149,7 +149,7 @@ fn the_same_seed_gives_the_same_trace() {
 /// Checks that no election happens in a run without faults. Seed 7 adds a round-trip time of 300 ms between the nodes. `make
 /// simulate-quiet` runs the same check for an hour.
 #[test]
-fn nobody_is_elected_while_nothing_is_disturbed() {
+fn no_election_happens_without_faults() {
     for seed in ["3", "7"] {
         let run = std::process::Command::new(env!("CARGO_BIN_EXE_simulate"))
             .args(["quiet", "--seed", seed, "--minutes", "3"])

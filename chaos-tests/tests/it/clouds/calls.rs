@@ -47,7 +47,7 @@ async fn apply(clouds: &Clouds, kind: &str, default: serde_json::Value) {
 }
 
 #[tokio::test]
-async fn each_remote_instance_gets_its_share_keeps_its_users_and_is_ejected_alone() {
+async fn remote_instances_are_balanced_hashed_and_ejected_individually() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = mesh(&data).await else { return };
     clouds.start_ingress(1, port::INGRESS).await.unwrap();
@@ -121,7 +121,7 @@ async fn calls_pass_at_280_ms_and_after_a_nat_has_forgotten_their_connections() 
 }
 
 #[tokio::test]
-async fn an_ingress_behind_a_load_balancer_stops_without_a_lost_call() {
+async fn ingress_behind_a_load_balancer_stops_without_a_lost_call() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = mesh(&data).await else { return };
     clouds.link_zones(link(20));

@@ -35,7 +35,7 @@ async fn create(clouds: &Clouds, node: usize, name: &str) {
 }
 
 #[tokio::test]
-async fn far_nodes_lose_no_write_when_the_distance_jumps_the_leader_dies_or_a_link_is_cut() {
+async fn distant_nodes_lose_no_write_on_latency_jump_failover_or_cut() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = clouds(&data, 3) else { return };
     clouds.start_global(port::KDS).await.unwrap();
@@ -88,7 +88,7 @@ async fn far_nodes_lose_no_write_when_the_distance_jumps_the_leader_dies_or_a_li
 }
 
 #[tokio::test]
-async fn a_large_write_passes_a_slow_link_and_reaches_a_zone() {
+async fn large_write_passes_a_slow_link_and_reaches_a_zone() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = clouds(&data, 3) else { return };
     clouds.start_global(port::KDS).await.unwrap();
@@ -142,7 +142,7 @@ pub(super) async fn serve_tunnels(listener: TcpListener, tunnels: Arc<Mutex<Vec<
 }
 
 #[tokio::test]
-async fn zone_sync_and_ursactl_leave_a_company_through_its_proxy() {
+async fn zone_sync_and_ursactl_work_through_an_http_proxy() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = clouds(&data, 1) else { return };
     clouds.start_global(443).await.unwrap();

@@ -248,7 +248,7 @@ async fn login_of_a_connection_stays_with_its_caller(clouds: &Clouds) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proxy_defaults_fit_applications_and_strangers() {
+async fn proxy_defaults_handle_early_responses_stalled_readers_and_floods() {
     let data = tempfile::tempdir().unwrap();
     let Some(clouds) = start(&data).await else { return };
     login_of_a_connection_stays_with_its_caller(&clouds).await;

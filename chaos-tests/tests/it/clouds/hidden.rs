@@ -67,7 +67,7 @@ fn tunnels_of(clouds: &Clouds, ingress: &str, zone: &str) -> usize {
 }
 
 #[tokio::test]
-async fn a_hidden_zone_gets_its_share_and_comes_back_after_faults() {
+async fn hidden_zone_gets_its_share_and_comes_back_after_faults() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = mesh(&data).await else { return };
     let (_balancer, nat) = hide_west(&mut clouds).await;

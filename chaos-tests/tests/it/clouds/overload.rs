@@ -61,7 +61,7 @@ pub(super) async fn stat(clouds: &Clouds, proxy: &str, name: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn a_deploy_goes_on_after_the_zone_has_died() {
+async fn deploy_shifts_calls_while_the_zone_control_plane_is_down() {
     let data = tempfile::tempdir().unwrap();
     let Some((mut clouds, callers, [mut first, mut second])) = zone(&data).await else {
         return;
@@ -95,7 +95,7 @@ async fn a_deploy_goes_on_after_the_zone_has_died() {
 }
 
 #[tokio::test]
-async fn an_instance_with_broken_answers_keeps_its_calls_and_a_frozen_one_loses_them() {
+async fn frozen_instance_is_ejected_but_one_with_invalid_responses_stays() {
     let data = tempfile::tempdir().unwrap();
     let Some((mut clouds, callers, [first, _second])) = zone(&data).await else {
         return;
@@ -118,7 +118,7 @@ async fn an_instance_with_broken_answers_keeps_its_calls_and_a_frozen_one_loses_
 }
 
 #[tokio::test]
-async fn downloads_that_nobody_reads_end_before_small_calls_fail() {
+async fn stalled_downloads_are_reset_before_small_calls_fail() {
     let data = tempfile::tempdir().unwrap();
     let Some((clouds, callers, _backends)) = zone(&data).await else {
         return;

@@ -44,7 +44,7 @@ async fn stop(clouds: &Clouds, servers: &mut [Server], callers: &[Caller]) {
 }
 
 #[tokio::test]
-async fn an_instance_that_opens_its_ports_one_by_one_gets_its_share_at_each() {
+async fn instance_that_opens_its_ports_one_by_one_gets_its_share_at_each() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = mesh(&data).await else { return };
     let (mut first, callers) = first_instance(&mut clouds).await;
@@ -61,7 +61,7 @@ async fn an_instance_that_opens_its_ports_one_by_one_gets_its_share_at_each() {
 }
 
 #[tokio::test]
-async fn calls_leave_the_sidecar_of_a_dead_application_for_the_only_instance_that_works() {
+async fn calls_move_from_a_dead_application_to_the_working_instance() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = mesh(&data).await else { return };
     let (mut first, callers) = first_instance(&mut clouds).await;

@@ -85,7 +85,7 @@ async fn a_full_disk_is_named(clouds: &mut Clouds) -> tokio::process::Child {
 }
 
 #[tokio::test]
-async fn the_global_names_a_full_disk_and_what_zones_hold_after_a_restore() {
+async fn global_reports_full_zone_disk_and_pending_deletions_after_restore() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = mesh(&data).await else { return };
     clouds.start_zone("hub", port::KDS, &[]).await.unwrap();

@@ -29,7 +29,7 @@ async fn has(tab: &Tab, selector: &str, wanted: &[&str]) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_map_names_the_root_of_an_outage_in_the_shop() {
+async fn map_names_the_root_of_an_outage_in_the_shop() {
     let Some((bin, driver)) = super::programs() else { return };
     let Some(_) = crate::programs(&["dataplane", "zone-ingress"]) else {
         return;

@@ -84,7 +84,7 @@ async fn invitation(site: &Site, plane: &str, name: &str) -> [String; 2] {
 }
 
 #[tokio::test]
-async fn an_administrators_token_and_a_backup_stay_ended_after_a_restore() {
+async fn revoked_admin_token_and_leaked_backup_stay_useless_after_restore() {
     let Some(mut site) = Site::start().await else { return };
     let [_, unused] = invitation(&site, "global", "north").await;
     assert!(back_up(&site, "global-cp", "global").await.contains("of a global control plane"));
@@ -156,7 +156,7 @@ async fn an_administrators_token_and_a_backup_stay_ended_after_a_restore() {
 }
 
 #[tokio::test]
-async fn an_invitation_and_a_zones_administrator_stay_ended_after_the_zones_restore() {
+async fn revoked_invitation_and_zone_admin_stay_revoked_after_zone_restore() {
     let Some(mut site) = Site::start().await else { return };
     let ([id, invited], leaked) = (
         invitation(&site, "east", "shop").await,
@@ -220,7 +220,7 @@ async fn an_invitation_and_a_zones_administrator_stay_ended_after_the_zones_rest
 }
 
 #[tokio::test]
-async fn a_secret_that_was_withdrawn_from_one_zone_outlives_a_restore_from_that_zone() {
+async fn secret_that_was_withdrawn_from_one_zone_outlives_a_restore_from_that_zone() {
     let Some(mut site) = Site::start().await else { return };
     site.plant("global", "limited", json!({})).await;
     back_up(&site, "global-cp", "global").await;

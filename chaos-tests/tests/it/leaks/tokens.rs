@@ -18,7 +18,7 @@ async fn revoke(site: &Site, plane: &str, token: &str) {
 }
 
 #[tokio::test]
-async fn a_proxys_token_gives_only_the_proxies_that_it_names() {
+async fn dataplane_token_grants_only_the_proxies_it_names() {
     let Some(site) = Site::start().await else { return };
     let token = site
         .token("global", "dataplane", json!({"mesh": "default", "workload": "shop"}))
@@ -49,7 +49,7 @@ async fn a_proxys_token_gives_only_the_proxies_that_it_names() {
 }
 
 #[tokio::test]
-async fn a_teams_token_gives_only_its_policies_and_its_workload() {
+async fn team_token_grants_only_its_policies_and_workload() {
     let Some(site) = Site::start().await else { return };
     // The examples of the OpenAPI document are the manual's role `shop-team` and its binding.
     for path in ["/access-roles/{name}", "/access-role-bindings/{name}"] {
@@ -112,7 +112,7 @@ async fn a_teams_token_gives_only_its_policies_and_its_workload() {
 }
 
 #[tokio::test]
-async fn a_readers_token_reads_no_secret_and_changes_nothing() {
+async fn reader_token_reads_no_secret_and_writes_nothing() {
     let Some(site) = Site::start().await else { return };
     let token = site.token("global", "user", json!({"name": "joe"})).await;
     site.gives(&token, &["global: read"]).await;

@@ -62,7 +62,7 @@ async fn replace_west(site: &mut Site, removed: &str) {
 }
 
 #[tokio::test]
-async fn a_zones_token_gives_its_secrets_and_no_proxy_token() {
+async fn zone_token_grants_its_secrets_but_no_dataplane_token() {
     let Some(mut site) = Site::start().await else { return };
     site.plant("global", "of-east", json!({"ursa.io/zones": "east"})).await;
     site.plant("global", "of-both", json!({"ursa.io/zones": "east,west"})).await;
@@ -88,7 +88,7 @@ async fn a_zones_token_gives_its_secrets_and_no_proxy_token() {
 }
 
 #[tokio::test]
-async fn an_absent_zone_is_reported_until_its_tokens_are_revoked() {
+async fn absent_zone_is_reported_until_its_tokens_are_revoked() {
     let Some(site) = Site::start().await else { return };
     let global = site.api("global");
     let is_reported = async |zone: &str| {
@@ -113,7 +113,7 @@ async fn an_absent_zone_is_reported_until_its_tokens_are_revoked() {
 }
 
 #[tokio::test]
-async fn a_zones_data_gives_nothing_in_another_zone() {
+async fn leaked_zone_data_grants_nothing_in_another_zone() {
     let Some(mut site) = Site::start().await else { return };
     site.plant("global", "of-east", json!({"ursa.io/zones": "east"})).await;
     site.api("east").get_json("/meshes/default/secrets/of-east").await.unwrap();
@@ -144,7 +144,7 @@ async fn a_zones_data_gives_nothing_in_another_zone() {
 }
 
 #[tokio::test]
-async fn a_mesh_moves_to_keys_of_its_zones_which_outlive_a_loss_and_end_with_a_rotation() {
+async fn per_zone_signing_keys_survive_zone_loss_until_rotation() {
     let Some(mut site) = Site::start().await else { return };
     let health = async |site: &Site| site.api("global").get_json("/_health").await.unwrap().to_string();
     assert!(!health(&site).await.contains("rotate-key"));

@@ -31,7 +31,7 @@ pub fn error(protocol: Protocol) -> Fault {
 }
 
 #[tokio::test]
-async fn an_application_that_fails_hangs_or_dies_is_named() {
+async fn alarms_name_a_failing_hanging_or_dead_application() {
     let Some(mut mesh) = Mesh::start().await else { return };
     // Store the permissions before their proxy starts, so that no alarm can take them for a recent change.
     protect(&mesh, "guarded", "judge").await;

@@ -154,7 +154,7 @@ async fn start_services(mesh: &mut Mesh) {
 }
 
 #[tokio::test]
-async fn a_hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_raises_none() {
+async fn hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_raises_none() {
     let Some(mut mesh) = Mesh::start().await else { return };
     let Some(_postgres) = start_postgres(&mesh).await else { return };
     start_services(&mut mesh).await;

@@ -21,7 +21,7 @@ async fn start() -> Option<Mesh> {
 }
 
 #[tokio::test]
-async fn a_dead_ingress_and_a_cut_link_each_give_one_alarm() {
+async fn dead_ingress_and_a_cut_link_each_give_one_alarm() {
     let Some(mut mesh) = start().await else { return };
     mesh.call(&SERVICES, 1, 5).await;
     let expected = SERVICES.map(|service| Expected::new(service, "ingress", ["ingress of zone west"; 4]));
@@ -50,7 +50,7 @@ async fn a_dead_ingress_and_a_cut_link_each_give_one_alarm() {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_and_a_wrong_clock_are_named() {
+async fn expired_certificate_and_a_wrong_clock_are_named() {
     let Some(mut mesh) = start().await else { return };
     let mut brief = identity();
     brief["name"] = json!("brief");

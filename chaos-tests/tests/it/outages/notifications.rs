@@ -41,7 +41,7 @@ pub async fn add_chat(mesh: &mut Mesh, settle: &str) -> Webhook {
 }
 
 #[tokio::test]
-async fn a_firewall_before_a_zones_control_plane_is_one_warning_and_fails_a_wait_for_all() {
+async fn firewalled_zone_control_plane_warns_once_and_fails_wait_for_all() {
     let Some(mut mesh) = Mesh::start().await else { return };
     let chat = add_chat(&mut mesh, "4s").await;
     mesh.add_service("cart", 2).await;
@@ -173,7 +173,7 @@ async fn denial_and_stranger_page_nobody_but_a_removed_permission_pages_until_it
 }
 
 #[tokio::test]
-async fn a_chain_of_failures_is_one_message_and_a_rollback_is_another() {
+async fn failure_chain_and_rollback_send_one_notification_each() {
     let Some(mut mesh) = Mesh::start().await else { return };
     let chat = add_chat(&mut mesh, "4s").await;
     mesh.add_service("last", 1).await;

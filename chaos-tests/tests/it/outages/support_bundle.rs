@@ -51,7 +51,7 @@ fn policies() -> [Value; 4] {
 }
 
 #[tokio::test]
-async fn a_support_bundle_has_the_proxys_configuration_and_no_secret() {
+async fn support_bundle_has_the_proxys_configuration_and_no_secret() {
     let Some(mut mesh) = Mesh::start().await else { return };
     mesh.add_service("cart", 1).await;
     mesh.call(&["cart"], 1, 1).await;

@@ -82,7 +82,7 @@ async fn statistics(mesh: &Mesh, prefix: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_tap_shows_each_call_to_whom_a_role_allows_it_and_ends_with_its_client() {
+async fn tap_streams_calls_to_authorized_users_until_they_disconnect() {
     let Some(mut mesh) = Mesh::start().await else { return };
     mesh.add_service("pay", 2).await;
     mesh.add_instance_in("east", "near", None).await;

@@ -10,7 +10,7 @@ const POLICY: &str = r#"path "pki/issuer/default/sign-intermediate" { capabiliti
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs vault on the PATH"]
-async fn vault_signs_and_renews_the_cas_and_may_be_away() {
+async fn vault_signs_and_renews_cas_and_its_outage_is_tolerated() {
     in_folder(scenario).await;
 }
 

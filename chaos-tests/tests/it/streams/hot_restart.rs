@@ -54,7 +54,7 @@ async fn restart(bed: &Bed, proxy: &str) -> Outcome {
 }
 
 #[tokio::test]
-async fn a_hot_restart_fails_no_call_and_closes_no_stream_until_a_permission_is_lost() {
+async fn hot_restart_fails_no_call_and_closes_no_stream_until_a_permission_is_lost() {
     let data = tempfile::tempdir().unwrap();
     let envoys = Envoys(data.path().to_owned());
     let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {

@@ -159,7 +159,7 @@ async fn first_calls_without_the_zone(mut clouds: Clouds, reached: &Reached) -> 
 }
 
 #[tokio::test]
-async fn an_uncalled_port_is_reached_without_the_zone_and_keeps_its_streams_when_it_gets_a_chain() {
+async fn uncalled_port_works_during_zone_outage_and_keeps_its_streams() {
     let data = tempfile::tempdir().unwrap();
     let Some((clouds, reached, _servers)) = start(&data, false, true).await else {
         return;
@@ -269,7 +269,7 @@ async fn grow_and_shrink(bed: &mut Bed) {
 }
 
 #[tokio::test]
-async fn nightly_streams_outlive_a_zone_and_a_service_that_grow() {
+async fn nightly_streams_survive_growth_of_zone_and_service() {
     let data = tempfile::tempdir().unwrap();
     let Some((clouds, _, _servers)) = start(&data, false, false).await else {
         return;
@@ -284,7 +284,7 @@ async fn nightly_streams_outlive_a_zone_and_a_service_that_grow() {
 }
 
 #[tokio::test]
-async fn nightly_streams_to_a_hidden_zone_outlive_a_service_that_grows() {
+async fn nightly_streams_to_a_hidden_zone_survive_service_growth() {
     let data = tempfile::tempdir().unwrap();
     let Some((clouds, reached, _servers)) = start(&data, true, true).await else {
         return;

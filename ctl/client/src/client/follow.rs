@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_put_together_from_any_pieces() {
+    fn server_sent_events_are_reassembled_from_any_chunks() {
         let stream = ":\n\nid: 7\ndata: {\"a\": \"ö\"}\n\nevent: end\r\ndata: {}\r\n\r\n";
         let mut reader = Reader::default();
         let found: Vec<Event> = stream.as_bytes().chunks(3).flat_map(|piece| reader.take(piece).unwrap()).collect();

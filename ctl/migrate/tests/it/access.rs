@@ -72,13 +72,13 @@ fn check(documents: &[Value], wanted: &[&str], words: &str) -> Migration {
 }
 
 #[test]
-fn a_specific_allow_beats_a_general_deny() {
+fn specific_allow_beats_a_general_deny() {
     let migration = check(&[policy("nobody", "*", "!*"), policy("web", "db", "web")], &["service=db: web"], "");
     assert!(migration.report.is_safe());
 }
 
 #[test]
-fn a_denied_tag_becomes_a_list_of_the_others() {
+fn denial_by_tag_becomes_an_allow_list_of_the_other_callers() {
     let documents = [policy("no-dev", "*", "* !env=dev"), proxy("web", "prod"), proxy("other", "dev")];
     check(&documents, &[": web"], "env=dev");
     check(&documents[..1], &[], "does not say which callers have the tags env=dev");
@@ -151,21 +151,21 @@ fn unknown_proxy_gets_no_target_with_an_empty_label() {
 }
 
 #[test]
-fn a_shadow_denial_stays_one() {
+fn shadow_denial_stays_a_shadow_denial() {
     let mut trial = policy("trial", "db", "* web");
     trial["spec"]["from"][0]["default"]["action"] = json!("AllowWithShadowDeny");
     check(&[trial], &["service=db: web ~*"], "shadow denial");
 }
 
 #[test]
-fn a_zones_permission_stays_in_its_zone() {
+fn zones_permission_stays_in_its_zone() {
     let mut local = policy("local", "*", "web");
     local["labels"] = json!({"kuma.io/origin": "zone", "kuma.io/zone": "east"});
     check(&[local], &["zone=east: web"], "");
 }
 
 #[test]
-fn one_id_with_two_rights_and_an_unreadable_permission_fail() {
+fn shared_id_with_different_rights_or_unparsable_permission_is_unsafe() {
     let documents = [policy("prod", "*", "env=prod"), proxy("web", "prod"), proxy("web", "dev")];
     assert!(!check(&documents, &[], "one ID have different rights").report.is_safe());
     let mut misspelt = policy("misspelt", "db", "web");
@@ -174,7 +174,7 @@ fn one_id_with_two_rights_and_an_unreadable_permission_fail() {
 }
 
 #[test]
-fn a_permission_for_the_mesh_opens_no_external_service() {
+fn permission_for_the_mesh_opens_no_external_service() {
     let networking = json!({"address": "rates.example.com:443"});
     let external =
         json!({"type": "ExternalService", "mesh": "default", "name": "rates", "tags": {SERVICE: "rates"}, "networking": networking});

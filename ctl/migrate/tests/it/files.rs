@@ -4,7 +4,7 @@ use ursa_migrate::{Options, Verdict};
 use crate::outcome::{MESH, Outcome, machine, object};
 
 #[test]
-fn other_peoples_documents_and_comments_survive() {
+fn non_kuma_documents_and_comments_are_preserved() {
     let foreign = "apiVersion: v1 # old\r\nkind: ConfigMap\r\nmetadata: {name:   a}\r\n";
     let text = format!(
         "\u{feff}---\r\n\r\n---\r\n{foreign}---\r\n# alone\r\n--- # marked\r\n{} # beside\r\n...\r\n",
@@ -27,7 +27,7 @@ fn other_peoples_documents_and_comments_survive() {
 }
 
 #[test]
-fn an_unreadable_document_is_reported_and_is_unsafe_if_it_protects() {
+fn unparsable_document_is_reported_and_unsafe_if_a_security_policy() {
     for (kind, verdict) in [("MeshRetry", Verdict::ByHand), ("MeshTrafficPermission", Verdict::Unsafe)] {
         Outcome::of(&[&object(kind, "'{{ .Values.name }}'", "shop", "\n  targetRef: {kind: Mesh}")]).reports(verdict, "helm template");
         Outcome::of(&[MESH, &object(kind, "a", "shop", "[")]).reports(verdict, "Cannot read");
@@ -42,7 +42,7 @@ fn an_unreadable_document_is_reported_and_is_unsafe_if_it_protects() {
 }
 
 #[test]
-fn a_dataplane_keeps_its_variables() {
+fn dataplane_keeps_its_variables() {
     let got = Outcome::of(&[&machine("{{ name }}", "{{ name }}")
         .replace("8080", "{{ port }}")
         .replace("192.0.2.1", "${IP}")])
@@ -53,7 +53,7 @@ fn a_dataplane_keeps_its_variables() {
 }
 
 #[test]
-fn the_version_of_a_mesh_that_protects_is_chosen() {
+fn duplicate_mesh_with_mtls_is_preferred() {
     let got = Outcome::of(&["type: Mesh\nname: default", MESH, MESH]).whole();
     got.has("resources MeshIdentity kuma-2", "/spec/spiffeID/trustDomain", "default");
     assert!(!got.file("alternatives/2/resources/a.yaml").contains("MeshIdentity"));
@@ -73,19 +73,19 @@ fn missing_namespace_comes_from_the_option_or_is_reported() {
 }
 
 #[test]
-fn no_name_leads_out_of_the_folder() {
+fn output_paths_cannot_escape_the_folder() {
     let got = Outcome::of(&[&(machine("a", "web, kuma.io/zone: ..") + "\nmesh: ../..")]);
     assert!(got.0.files.iter().all(|file| file.path.split('/').all(|part| part != "..")));
 }
 
 #[test]
-fn a_misspelt_protection_is_not_copied() {
+fn misspelt_security_kind_is_reported_as_unsafe() {
     Outcome::of(&[&MESH.replace("Mesh", "mesh")]).reports(Verdict::Unsafe, "the kind `mesh`");
     Outcome::of(&[&object("MeshTrafficPermissions", "a", "shop", "")]).reports(Verdict::Unsafe, "the kind");
 }
 
 #[test]
-fn a_list_from_kubectl_can_mention_a_mesh_name() {
+fn kubectl_list_resolves_a_legacy_mesh_hostname() {
     let list = "# web_shop_svc_81.mesh\napiVersion: v1\nkind: List
 items: [{apiVersion: v1, kind: Service, metadata: {name: web, namespace: shop, resourceVersion: '7'}, spec: {selector: {app: w}, ports: [{port: 81}]}}]";
     Outcome::of(&[list]).has("other Service web", "/spec/ports/0/port", "81");
@@ -95,7 +95,7 @@ items: [{apiVersion: v1, kind: Service, metadata: {name: web, namespace: shop, r
 }
 
 #[test]
-fn a_repeated_document_has_the_results_and_the_failure_of_the_first() {
+fn duplicate_document_shares_the_result_of_the_first() {
     let lost = "type: VirtualOutbound\nname: a";
     let entries = Outcome::of(&[MESH, MESH, lost, lost]).0.report.entries;
     assert!(entries[1].results.contains(&"Mesh default".to_owned()));

@@ -4,7 +4,7 @@ use ursa_migrate::Verdict;
 use crate::outcome::{MESH, Outcome, machine, object};
 
 #[test]
-fn the_settings_of_a_mesh_become_resources() {
+fn settings_of_a_mesh_become_resources() {
     let mesh = "type: Mesh\nname: default\nnetworking: {outbound: {passthrough: false}}
 mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin, mode: PERMISSIVE, dpCert: {rotation: {expiration: 2d}}}]}
 metrics: {enabledBackend: m, backends: [{name: m, type: prometheus, conf: {port: 9, skipMTLS: true}}]}
@@ -79,7 +79,7 @@ fn tags_become_labels_services_and_names() {
 }
 
 #[test]
-fn a_subset_gets_a_service_in_each_zone_and_keeps_the_policies_of_its_service() {
+fn subset_gets_a_service_in_each_zone_and_keeps_the_policies_of_its_service() {
     let route =
         "type: TrafficRoute\nname: canary\nsources: [{match: {kuma.io/service: '*'}}]\ndestinations: [{match: {kuma.io/service: backend}}]
 conf: {split: [{weight: 9, destination: {kuma.io/service: backend, v: a}}, {weight: 1, destination: {kuma.io/service: backend, v: b}}]}";
@@ -117,7 +117,7 @@ conf: {split: [{weight: 9, destination: {kuma.io/service: backend, v: a}}, {weig
 }
 
 #[test]
-fn an_external_service_keeps_its_name_and_its_tls() {
+fn external_service_keeps_its_name_and_its_tls() {
     let rates = "type: ExternalService\nname: r\ntags: {kuma.io/service: rates, kuma.io/protocol: http}
 networking: {address: 'rates.example.com:443', tls: {enabled: true, ca_cert: {secret: ca}}}";
     let got = Outcome::of(&[MESH, rates]).whole();
@@ -137,7 +137,7 @@ networking: {address: 'rates.example.com:443', tls: {enabled: true, ca_cert: {se
 const LISTENERS: &str = "conf: {listeners: [{port: 80, protocol: HTTP, tags: {side: public}}, {port: 81, protocol: HTTP}]}";
 
 #[test]
-fn a_gateway_in_kubernetes_becomes_a_gateway_that_keeps_its_permissions() {
+fn gateway_in_kubernetes_becomes_a_gateway_that_keeps_its_permissions() {
     let instance = object("MeshGatewayInstance", "door", "edge", "replicas: 2, serviceType: NodePort");
     let gateway = object(
         "MeshGateway",
@@ -192,7 +192,7 @@ fn a_gateway_in_kubernetes_becomes_a_gateway_that_keeps_its_permissions() {
 }
 
 #[test]
-fn a_gateway_on_machines_gets_its_older_routes() {
+fn machine_gateway_is_converted_with_its_legacy_routes() {
     let selectors = "selectors: [{match: {kuma.io/service: edge}}]";
     let proxy = "type: Dataplane\nname: e\nnetworking: {address: 192.0.2.1, gateway: {type: BUILTIN, tags: {kuma.io/service: edge}}}";
     let conf = "conf: {http: {rules: [{matches: [{path: {match: PREFIX, value: /api/}}], filters: [{rewrite: {replacePrefixMatch: /}}],
@@ -212,7 +212,7 @@ fn a_gateway_on_machines_gets_its_older_routes() {
 }
 
 #[test]
-fn the_manifests_of_a_cluster_say_what_a_tag_selects() {
+fn cluster_manifests_resolve_tags_to_label_selectors() {
     let manifests = "apiVersion: v1\nkind: Namespace\nmetadata: {name: shop, annotations: {kuma.io/mesh: default}}\n---
 apiVersion: v1\nkind: Service\nmetadata: {name: web, namespace: shop}
 spec: {selector: {app: w}, ports: [{name: main, port: 8080, targetPort: 3000}, {name: admin, port: 9000}]}\n---
@@ -241,7 +241,7 @@ spec: {containers: [{args: ['http://web_shop_svc_8080.mesh/'], ports: [{name: ht
 }
 
 #[test]
-fn a_mesh_keeps_its_issuer_of_cert_manager() {
+fn mesh_keeps_its_issuer_of_cert_manager() {
     let got = Outcome::of(&[&MESH.replace("builtin", "certmanager, conf: {issuerRef: {name: company}}")]).whole();
     got.has(
         "resources MeshIdentity kuma-2",
@@ -252,14 +252,14 @@ fn a_mesh_keeps_its_issuer_of_cert_manager() {
 }
 
 #[test]
-fn the_report_says_where_a_missing_backend_belongs() {
+fn report_says_where_a_missing_backend_belongs() {
     let trace = "type: TrafficTrace\nname: t\nselectors: [{match: {kuma.io/service: '*'}}]";
     Outcome::of(&[trace]).reports(Verdict::ByHand, "which the input lacks");
     Outcome::of(&[MESH, trace]).reports(Verdict::ByHand, "no `tracing.defaultBackend`");
 }
 
 #[test]
-fn the_report_names_what_kuma_ignores_or_refuses_in_a_service() {
+fn report_names_what_kuma_ignores_or_refuses_in_a_service() {
     let spec = "selector: {meshService: {matchLabels: {a: b}}}, ports: [{port: 80, targetPort: 81}]";
     let got = Outcome::of(&[&object("MeshMultiZoneService", "a", "kuma-system", spec)]).whole();
     got.reports(Verdict::Changed, "`ports.targetPort` is left out");
@@ -268,7 +268,7 @@ fn the_report_names_what_kuma_ignores_or_refuses_in_a_service() {
 }
 
 #[test]
-fn a_mistake_that_protects_nothing_does_not_fail_the_conversion() {
+fn error_in_a_non_security_field_does_not_fail_the_conversion() {
     let mesh = |fields: &str| Outcome::of(&[&format!("{MESH}\n{fields}")]);
     mesh("networking: {reachableServices: true}").reports(Verdict::Changed, "`networking.reachableServices` is left out");
     mesh("networking: {pasthrough: false}").reports(Verdict::Unsafe, "pasthrough");

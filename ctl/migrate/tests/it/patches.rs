@@ -16,7 +16,7 @@ fn patch(part: &str, matching: &str) -> String {
 }
 
 #[test]
-fn a_patch_matches_the_names_of_ursa() {
+fn patch_matchers_are_rewritten_to_ursas_resource_names() {
     for (part, matching, wanted) in [
         ("cluster", "name: own", "{name: own}"),
         (
@@ -56,7 +56,7 @@ fn a_patch_matches_the_names_of_ursa() {
 }
 
 #[test]
-fn a_patch_that_would_match_nothing_is_left_to_the_user() {
+fn patch_that_would_match_nothing_is_left_to_the_user() {
     for (part, matching, text) in [
         ("cluster", "name: db_shop_svc_5432", "--zone"),
         ("cluster", "name: 'localhost:80'", "cluster.match.name"),

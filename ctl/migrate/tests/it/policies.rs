@@ -13,7 +13,7 @@ fn timeout(name: &str, top: &str, to: &str, seconds: u32) -> String {
 }
 
 #[test]
-fn names_keep_the_ranks_of_targets_in_every_order() {
+fn converted_policy_names_preserve_precedence() {
     let tops = [
         "MeshServiceSubset, name: web, tags: {v: a}",
         "MeshService, name: web",
@@ -36,7 +36,7 @@ fn names_keep_the_ranks_of_targets_in_every_order() {
 }
 
 #[test]
-fn a_winner_that_no_name_can_keep_is_reported() {
+fn precedence_that_names_cannot_preserve_is_reported() {
     let default = timeout("mesh-timeout-all-default", "Mesh", "Mesh", 1);
     Outcome::of(&[&default, &timeout("z", "Mesh", "Mesh", 2)]).reports(Verdict::Changed, "wins over mesh-timeout-all-default");
     for harmless in [timeout("a", "Mesh", "Mesh", 2), timeout("z", "Mesh", "Mesh", 1)] {
@@ -50,7 +50,7 @@ fn a_winner_that_no_name_can_keep_is_reported() {
 }
 
 #[test]
-fn a_policy_keeps_the_scope_of_its_namespace_in_both_forms() {
+fn policy_keeps_the_scope_of_its_namespace_in_both_forms() {
     let policy = |name, to: &str| {
         object(
             "MeshTimeout",
@@ -135,7 +135,7 @@ const FORMS: [(Kind, &str, &str, &str); 6] = [
 ];
 
 #[test]
-fn a_refusal_names_the_command_that_converts_the_form() {
+fn kuma_2_spec_error_suggests_ursactl_migrate() {
     for (kind, spec, pointer, wanted) in FORMS {
         let refusal = kind.written(&from_yaml(spec).unwrap()).unwrap_err().to_string();
         assert!(refusal.contains("ursactl migrate"), "{refusal}");
@@ -145,7 +145,7 @@ fn a_refusal_names_the_command_that_converts_the_form() {
 }
 
 #[test]
-fn an_unknown_field_is_reported_wherever_it_is() {
+fn unknown_field_is_reported_wherever_it_is() {
     for (kind, spec, ..) in FORMS {
         for (at, _) in spec.match_indices('{') {
             let text = format!("type: {kind}\nname: a\nspec: {}surprise: [1], {}", &spec[..=at], &spec[at + 1..]);
@@ -162,7 +162,7 @@ fn an_unknown_field_is_reported_wherever_it_is() {
 }
 
 #[test]
-fn a_policy_that_is_not_converted_gets_its_successor() {
+fn unconverted_policy_report_names_its_replacement() {
     Outcome::of(&["type: Retry\nname: a"]).reports(Verdict::ByHand, "MeshRetry");
     Outcome::of(&[&object("MeshOPA", "a", "shop", "")]).reports(Verdict::Unsafe, "external authorization");
     let patch = "default: {appendModifications: [{cluster: {operation: Remove, match: {name: web_shop_svc_80}}}]}";
@@ -214,7 +214,7 @@ fn older_policies_for_resilience_become_their_successors() {
 }
 
 #[test]
-fn the_report_names_what_a_document_relies_on() {
+fn report_names_kuma_2_behaviour_that_a_document_relies_on() {
     let patch = "default: {appendModifications: [{virtualHost: {operation: Add, value: 'routes: [{route: {cluster: db_shop_svc_80}}]'}}]}";
     Outcome::of(&[&object("MeshProxyPatch", "p", "shop", patch)]).reports(Verdict::ByHand, "cluster db_shop_svc_80");
     let names = "type: HostnameGenerator\nname: h\nspec: {selector: {meshService: {}}, template: a.test, extension: {type: Route53}}";
@@ -225,7 +225,7 @@ fn the_report_names_what_a_document_relies_on() {
 }
 
 #[test]
-fn a_refused_value_names_the_command_only_if_kuma_2_allows_it() {
+fn error_suggests_migrate_only_for_values_that_kuma_2_allows() {
     let backend = "to: [{targetRef: {kind: Mesh}, rules: [{default: {backendRefs: [{kind: MeshServiceSubset}]}}]}]";
     let hash = "to: [{targetRef: {kind: Mesh}, default: {hashPolicies: [{type: SourceIP}]}}]";
     let mut cases = vec![

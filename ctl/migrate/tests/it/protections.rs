@@ -27,7 +27,7 @@ fn allow(callers: &str) -> String {
 }
 
 #[test]
-fn the_new_id_of_a_gateway_has_only_the_rights_of_the_old_one() {
+fn new_id_of_a_gateway_has_only_the_rights_of_the_old_one() {
     let prefix = |list: &str, start: &str| {
         permission(&format!(
             "rules: [{{default: {{{list}: [{{spiffeID: {{type: Prefix, value: 'spiffe://default/{start}'}}}}]}}}}]"
@@ -62,7 +62,7 @@ fn no_permission_opens_a_port_without_a_service() {
 }
 
 #[test]
-fn a_permission_does_not_open_another_service_of_unknown_pods() {
+fn converted_permission_does_not_widen_to_other_services() {
     let (place, label) = ("kubernetes MeshTrafficPermission p", "/spec/targetRef/labels/kuma.io~1service");
     let got = Outcome::of(&[MESH, &service("web", 80), &service("admin", 9000), &allow("front")]);
     got.has(place, label, "web_shop_svc_80");
@@ -111,7 +111,7 @@ fn denial_at_a_service_outlasts_the_name_of_its_port() {
 }
 
 #[test]
-fn a_private_gateway_stays_private() {
+fn private_gateway_stays_private() {
     let class = "apiVersion: gateway.networking.k8s.io/v1\nkind: GatewayClass\nmetadata: {name: kuma}
 spec: {controllerName: gateways.kuma.io/controller, parametersRef: {name: c}}";
     let with = |spec| Outcome::of(&[GATEWAY, class, &object("MeshGatewayConfig", "c", "edge", spec)]);
@@ -124,7 +124,7 @@ spec: {controllerName: gateways.kuma.io/controller, parametersRef: {name: c}}";
 }
 
 #[test]
-fn a_route_beyond_the_limits_of_the_gateway_api_keeps_its_kind() {
+fn route_that_gateway_api_cannot_express_stays_a_mesh_http_route() {
     for (headers, weight, kind) in [
         ("", 1, "HTTPRoute"),
         ("", 1_000_001, "MeshHTTPRoute"),
@@ -139,7 +139,7 @@ fn a_route_beyond_the_limits_of_the_gateway_api_keeps_its_kind() {
 }
 
 #[test]
-fn a_backend_without_a_weight_gets_no_calls_beside_one_with_a_weight() {
+fn backend_without_a_weight_gets_no_calls_beside_one_with_a_weight() {
     let selectors = "selectors: [{match: {kuma.io/service: edge}}]";
     let gateway = format!("type: MeshGateway\nname: g\n{selectors}\nconf: {{listeners: [{{port: 80, protocol: HTTP}}]}}");
     let rule =
@@ -157,7 +157,7 @@ fn each_spelling_of_a_ban_on_external_services_counts() {
 }
 
 #[test]
-fn a_lost_restriction_is_reported() {
+fn lost_restriction_is_reported() {
     let unset = permission("from: [{targetRef: {kind: MeshSubset, tags: {team: null}}, default: {action: Allow}}]");
     let patch = "type: ProxyTemplate\nname: t\nconf: {value: envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication}";
     let tls = "type: ExternalService\nname: e\ntags: {kuma.io/service: e}\nnetworking: {address: 'e.test:443', tls: {enabled: 'yes'}}";
@@ -177,7 +177,7 @@ fn a_lost_restriction_is_reported() {
 }
 
 #[test]
-fn a_policy_in_a_namespace_that_may_be_kumas_is_not_narrowed_in_silence() {
+fn possible_kuma_system_namespace_is_never_silently_narrowed() {
     let strict = |namespace| object("MeshTLS", "strict", namespace, "rules: [{default: {mode: Strict}}]");
     Outcome::of(&[MESH, &strict("kuma-cp")]).reports(Verdict::Unsafe, "--kuma-namespace");
     let ordinary = Outcome::of(&[MESH, &strict("kuma-demo")]).whole();
@@ -191,7 +191,7 @@ fn a_policy_in_a_namespace_that_may_be_kumas_is_not_narrowed_in_silence() {
 }
 
 #[test]
-fn a_reference_that_finds_other_services_or_none_is_reported() {
+fn reference_that_finds_other_services_or_none_is_reported() {
     let timeout = |to: &str| {
         object(
             "MeshTimeout",
@@ -228,7 +228,7 @@ fn a_reference_that_finds_other_services_or_none_is_reported() {
 }
 
 #[test]
-fn a_policy_reaches_no_more_proxies_than_in_kuma() {
+fn policy_reaches_no_more_proxies_than_in_kuma() {
     let open = "rules: [{default: {mode: Permissive}}]";
     for (target, count) in [("name: web", 0), ("namespace: shop", 0), ("name: web, namespace: shop", 1)] {
         let policy = object(
@@ -251,7 +251,7 @@ fn a_policy_reaches_no_more_proxies_than_in_kuma() {
 }
 
 #[test]
-fn a_label_that_kuma_computes_changes_no_scope() {
+fn label_that_kuma_computes_changes_no_scope() {
     let with = |metadata: &str| Outcome::of(&[&object("MeshTLS", "t", metadata, "rules: [{default: {mode: Permissive}}]")]);
     let (place, role) = ("kubernetes MeshTLS t", "shop, labels: {kuma.io/policy-role: system}");
     with(role).has(place, "/metadata/namespace", "shop");
@@ -262,7 +262,7 @@ fn a_label_that_kuma_computes_changes_no_scope() {
 }
 
 #[test]
-fn a_machine_in_the_form_of_kubernetes_is_not_dropped() {
+fn machine_dataplane_in_kubernetes_format_is_not_dropped() {
     let spec = "networking: {address: 192.0.2.1, inbound: [{port: 80, tags: {kuma.io/service: web}}]}";
     let with = |metadata| Outcome::of(&[&object("Dataplane", "a", metadata, spec)]);
     with("shop").reports(Verdict::ByHand, "If this is a machine");

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_details_say_which_clock_an_event_is_about() {
+    fn clock_events_are_grouped_by_machine() {
         let event = |machine, message| json!({"subject": {"name": "east"}, "message": message, "details": {"machine": machine}});
         let events = [event("10.0.0.7", "a"), event("10.0.0.7", "b"), event("10.0.0.8", "c")];
         let facts = Facts::of([(EVENTS, json!({"items": events}))].into()).unwrap();

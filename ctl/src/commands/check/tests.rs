@@ -36,7 +36,7 @@ fn proxies_of_a_disconnected_zone_are_compared_with_its_last_version() {
 }
 
 #[test]
-fn every_check_sees_what_it_is_for() {
+fn each_check_detects_its_fault() {
     let list = |items: Value| json!({"items": items});
     let connected = |version: &str| json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z", "version": {"kumaCp": {"version": version}, "kumaDp": {"version": version}}}]});
     let gone = json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z", "disconnectTime": "2026-01-02T00:00:00Z"}]});
@@ -157,7 +157,7 @@ fn every_check_sees_what_it_is_for() {
 }
 
 #[test]
-fn what_nobody_answers_is_not_judged() {
+fn checks_report_nothing_without_data() {
     let found: Vec<Finding> = CHECKS.iter().flat_map(|(_, check)| check(&facts(&[]))).collect();
     assert_eq!(found, []);
 }
@@ -172,7 +172,7 @@ fn every_check_of_the_control_plane_is_shown_once() {
 }
 
 #[test]
-fn a_control_plane_that_checks_itself_is_not_checked_again() {
+fn client_skips_checks_that_the_control_plane_runs() {
     let check = |name: &str| json!({"check": name, "verdict": "failed", "message": name});
     let health = json!({"verdict": "failed", "checks": [check("disk"), check("zone-checks/disk")], "zones": [], "checksItself": true});
     let cluster = json!({"quorum": true, "leader": 1, "diskRefuses": "no space"});
@@ -184,7 +184,7 @@ fn a_control_plane_that_checks_itself_is_not_checked_again() {
 }
 
 #[test]
-fn a_command_that_the_control_plane_offers_gets_the_users_flags() {
+fn advised_command_gets_the_users_context_flag() {
     let offer = json!({"check": "retries", "verdict": "warning", "message": "", "advice": "printf %s '{}' | ursactl apply -f -"});
     let mut facts = facts(&[(
         HEALTH,

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_that_do_not_go_together_are_refused() {
+    fn incompatible_options_are_rejected() {
         let shadow = Details {
             shadow: true,
             ..Details::default()
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_is_for_one_logger_or_for_all() {
+    fn log_level_applies_to_one_logger_or_all() {
         assert_eq!(log_level("debug"), serde_json::json!({"level": "debug"}));
         assert_eq!(log_level("http=off"), serde_json::json!({"level": "off", "logger": "http"}));
     }

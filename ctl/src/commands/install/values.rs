@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_goes_to_the_charts_that_have_it_or_is_refused() {
+    fn value_goes_to_the_charts_that_have_it_or_is_refused() {
         assert_eq!(receivers("image.tag=1").unwrap(), [true, true, true]);
         assert_eq!(receivers("kds.address=a:1").unwrap(), [true, false, false]);
         assert_eq!(receivers("cni.enabled=true").unwrap(), [false, true, true]);

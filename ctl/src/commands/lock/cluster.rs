@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn service_is_an_entry_only_with_an_outside_address() {
+    fn service_is_an_entry_point_only_with_an_external_address() {
         for (key, value, expected) in [
             ("type", json!("LoadBalancer"), &["web:80"][..]),
             ("type", json!("NodePort"), &["web:80"]),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn ingress_leads_to_its_paths_and_its_default_backend() {
+    fn ingress_entry_points_include_paths_and_default_backend() {
         let path = |backend: Value| json!({"pathType": "Prefix", "backend": backend});
         let paths = [
             path(json!({"service": {"name": "cart", "port": {"name": "http"}}})),

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_list_of_clusters_without_the_machine_confirms() {
+    fn removal_is_confirmed_only_by_clusters_without_the_machine() {
         let networking = json!({"address": "10.0.0.1", "inbound": [{"port": 80}, {"port": 81, "address": "fd00:0::1"}]});
         let own = endpoints(&Proxy::new(json!({"dataplane": {"networking": networking}})).unwrap());
         for (clusters, expected) in [

@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_from_before_a_change_at_kuma_is_refused() {
+    fn dataplane_file_that_differs_from_kumas_state_is_rejected() {
         let tags = json!({"kuma.io/service": "web", "kuma.io/zone": "east", "env": "dev"});
         let old =
             Proxy::new(json!({"dataplane": {"networking": {"address": "10.0.0.1", "inbound": [{"port": 80, "tags": tags}]}}})).unwrap();

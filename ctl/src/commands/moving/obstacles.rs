@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_external_service_needs_the_egress_of_its_zone() {
+    fn external_service_needs_the_egress_of_its_zone() {
         let egress = Proxy::new(json!({"labels": {labels::LISTENER_ZONE_EGRESS: "enabled", labels::ZONE: "east"},
             "dataplaneInsight": {"subscriptions": [{}]}}))
         .unwrap();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_moves_only_with_all_its_ports() {
+    fn gateway_moves_only_with_all_its_ports() {
         let tags = json!({"kuma.io/service": "edge"});
         let old = Proxy::new(json!({"mesh": "a", "dataplane": {"networking": {"gateway": {"type": "BUILTIN", "tags": tags}}}})).unwrap();
         let at_ursa = [("edge", 80), ("other", 81)]
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirected_machine_needs_ipv4_and_one_inbound_port() {
+    fn redirected_machine_needs_ipv4_and_one_inbound_port() {
         let apart = json!({"redirectPortInbound": 15006, "redirectPortInboundV6": 15010});
         for (networking, passes) in [
             (json!({"address": "10.0.0.1", "transparentProxying": apart}), [true, true]),

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_matches_the_same_proxies_at_each_step() {
+    fn permission_lists_match_the_same_proxies_at_each_migration_step() {
         for (list, before, between, after) in [
             ("allow", "OLD/web", "OLD/web NEW/workload/web", "NEW/workload/web"),
             ("allow", "OLD/ spiffe://x/y", "OLD/ spiffe://x/y NEW/", "spiffe://x/y NEW/"),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_id_with_different_rights_and_an_absent_caller_are_reported() {
+    fn shared_id_with_different_rights_and_an_absent_caller_are_reported() {
         let mut mesh = mesh();
         mesh.rewrite(&mut spec("allow", "OLD/a OLD/job"), false);
         assert_eq!(

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_items_and_paragraphs_are_notes() {
+    fn notes_are_parsed_from_rows_list_items_and_paragraphs() {
         let page = "### Before\n\nThese matter:\n\n| if you have | what to do |\n|---|---|\n| a [Pod](#y) <!-- if kubernetes --> | Wait. |\n\n\
                     ### After it\n\n1. **Look**, and\n   see. <!-- if always -->\n2. Rest.\n\nThe end.";
         let notes: Vec<_> = parse(page)

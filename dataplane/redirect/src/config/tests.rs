@@ -47,13 +47,13 @@ fn captured_ports_do_not_overlap() {
 }
 
 #[test]
-fn one_exclusion_with_commas_stays_one() {
+fn exclusion_with_commas_is_not_split() {
     let settings = resolve("redirect_inbound: false\nexclude_outbound_ports_for_uids: '53,3000-5000:106-108'").unwrap();
     assert_eq!(settings.free_user_ports, ["53,3000-5000:106-108".parse().unwrap()]);
 }
 
 #[test]
-fn the_user_of_the_sidecar_is_found_as_kuma_finds_it() {
+fn user_of_the_sidecar_is_found_as_kuma_finds_it() {
     let user =
         |yaml: &str| resolve(&format!("redirect_inbound: false\n{yaml}")).map(|settings| settings.proxies.into_iter().collect::<Vec<_>>());
     assert_eq!(user(""), Ok(vec![5679]));
@@ -68,7 +68,7 @@ fn the_user_of_the_sidecar_is_found_as_kuma_finds_it() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_redirect_settings_are_rejected() {
     for (yaml, wanted) in [
         ("", "which ports does the application listen on"),
         ("inbound_ports: [22]", "SSH listens on port 22"),

@@ -58,7 +58,7 @@ impl Fake {
 }
 
 #[test]
-fn a_failure_is_explained_and_taken_back() {
+fn failed_install_is_explained_and_rolled_back() {
     const RULE: &str = "/dev/stdin:70:3-9: Error: Could not process rule: No such file or directory\n\t\tredirect";
     const SYNTAX: &str = "/dev/stdin:9:1-2: Error: syntax error, unexpected string";
     for (said, wanted) in [
@@ -85,7 +85,7 @@ fn a_failure_is_explained_and_taken_back() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn missing_tools_and_privileges_are_reported() {
     let fake = Fake::new();
     std::fs::remove_file(fake.dir.path().join("nft")).unwrap();
     let (error, calls) = fake.install();
@@ -102,7 +102,7 @@ fn what_is_missing_is_named() {
 }
 
 #[test]
-fn routes_that_were_there_stay() {
+fn failed_install_keeps_existing_routes() {
     let fake = Fake::new();
     let lo = |first: u32| {
         let hex = |number: u32| format!("{:08X}", u32::from_ne_bytes(number.to_be_bytes()));
@@ -116,7 +116,7 @@ fn routes_that_were_there_stay() {
 }
 
 #[test]
-fn a_first_capture_of_everything_loads_the_table_before_the_routes() {
+fn capture_all_loads_the_nftables_table_before_the_routes() {
     let fake = Fake::new();
     fake.fail("nft", "Error: No such file or directory");
     let config = Config {

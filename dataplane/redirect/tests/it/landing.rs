@@ -20,7 +20,7 @@ fn check(lab: &Lab, cases: &[Case]) {
 }
 
 #[test]
-fn a_machine_captures_the_mesh_and_its_inbounds() {
+fn machine_captures_the_mesh_and_its_inbounds() {
     Lab::new().into_iter().chain(Lab::without_fib()).for_each(check_machine);
 }
 
@@ -65,7 +65,7 @@ fn check_machine(lab: Lab) {
 }
 
 #[test]
-fn a_pod_captures_everything_but_what_is_excluded() {
+fn pod_captures_everything_but_what_is_excluded() {
     Lab::new().into_iter().chain(Lab::without_fib()).for_each(check_pod);
 }
 
@@ -133,7 +133,7 @@ fn check_pod(lab: Lab) {
 }
 
 #[test]
-fn interfaces_and_ipv6_can_be_left_alone() {
+fn interfaces_and_ipv6_can_be_excluded_from_capture() {
     let Some(lab) = Lab::new() else {
         return;
     };
@@ -155,7 +155,7 @@ fn interfaces_and_ipv6_can_be_left_alone() {
 }
 
 #[test]
-fn a_machine_without_ipv4_reaches_the_mesh() {
+fn machine_without_ipv4_reaches_the_mesh() {
     let Some(lab) = Lab::new() else {
         return;
     };
@@ -172,7 +172,7 @@ fn a_machine_without_ipv4_reaches_the_mesh() {
 
 /// Envoy asks the kernel for the original destination of a redirected connection.
 #[test]
-fn the_sidecar_learns_the_original_address() {
+fn sidecar_learns_the_original_address() {
     const ASK: &str = "import os, socket, struct, sys
 host, port, level, option = sys.argv[1], int(sys.argv[2]), *((41, 80) if ':' in sys.argv[1] else (0, 80))
 sidecar = socket.create_server(('::', 15001), family=socket.AF_INET6, dualstack_ipv6=True)
@@ -193,7 +193,7 @@ print(socket.inet_ntop(family, address[start:start + (16 if level else 4)]), *st
 }
 
 #[test]
-fn without_fib_a_later_address_is_no_way_around_the_sidecar() {
+fn address_added_later_cannot_bypass_the_sidecar_without_fib() {
     let Some(lab) = Lab::without_fib() else {
         return;
     };
@@ -220,7 +220,7 @@ fn without_fib_a_later_address_is_no_way_around_the_sidecar() {
 
 /// Source of the expressions that `nf_tables` itself has: Linux, `nft_basic_types` in `net/netfilter/nf_tables_core.c`.
 #[test]
-fn the_rules_need_only_the_modules_that_the_manual_lists() {
+fn rules_need_only_the_modules_that_the_manual_lists() {
     const BASIC: [&str; 9] = [
         "immediate",
         "cmp",
@@ -249,7 +249,7 @@ fn the_rules_need_only_the_modules_that_the_manual_lists() {
 }
 
 #[test]
-fn other_ranges_of_virtual_ips_free_the_default_ones() {
+fn custom_virtual_ip_ranges_release_the_default_ones() {
     let Some(lab) = Lab::new() else {
         return;
     };

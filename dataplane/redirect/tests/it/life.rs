@@ -53,7 +53,7 @@ fn open_connections_survive_every_change() {
 }
 
 #[test]
-fn an_install_can_be_repeated_and_removed_at_once() {
+fn install_and_uninstall_are_idempotent() {
     let Some(lab) = Lab::new() else {
         return;
     };
@@ -76,7 +76,7 @@ fn an_install_can_be_repeated_and_removed_at_once() {
 }
 
 #[test]
-fn a_dry_run_prints_what_would_be_done() {
+fn dry_run_prints_what_would_be_done() {
     let Some(lab) = Lab::new() else {
         return;
     };
@@ -99,7 +99,7 @@ fn a_dry_run_prints_what_would_be_done() {
 }
 
 #[test]
-fn what_cannot_be_done_changes_nothing() {
+fn failed_command_leaves_rules_and_routes_unchanged() {
     let Some(lab) = Lab::new() else {
         return;
     };
@@ -151,7 +151,7 @@ fn dns_is_redirected_while_the_resolver_runs() {
 }
 
 #[test]
-fn it_comes_back_when_somebody_removes_it() {
+fn removed_ruleset_is_restored() {
     let Some(mut lab) = Lab::new() else {
         return;
     };
@@ -173,7 +173,7 @@ fn it_comes_back_when_somebody_removes_it() {
 }
 
 #[test]
-fn it_comes_back_after_a_reboot() {
+fn ruleset_is_reinstalled_after_a_reboot() {
     let Some(lab) = Lab::new() else {
         return;
     };
@@ -202,7 +202,7 @@ fn it_comes_back_after_a_reboot() {
 }
 
 #[test]
-fn a_machine_with_only_ipv6_can_look_up_virtual_ips() {
+fn machine_with_only_ipv6_can_look_up_virtual_ips() {
     let Some(lab) = Lab::new() else { return };
     // `getent` calls `getaddrinfo` with `AI_ADDRCONFIG`.
     let finds_ipv4 = || lab.run("vm", "getent ahostsv4 241.7.9.4").status.success();

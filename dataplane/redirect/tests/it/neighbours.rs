@@ -22,7 +22,7 @@ fn ssh_is_never_captured() {
 }
 
 #[test]
-fn we_decide_before_another_dnat() {
+fn redirect_takes_priority_over_another_dnat() {
     let Some(lab) = Lab::new() else {
         return;
     };
@@ -41,7 +41,7 @@ fn we_decide_before_another_dnat() {
 }
 
 #[test]
-fn the_sidecar_reaches_a_published_port() {
+fn sidecar_reaches_a_published_port() {
     let Some(lab) = Lab::new() else { return };
     lab.redirect(INSTALL);
     lab.vm("nft add table ip nat; nft 'add chain ip nat OUTPUT { type nat hook output priority -100; }'");
@@ -57,7 +57,7 @@ fn the_sidecar_reaches_a_published_port() {
 }
 
 #[test]
-fn a_firewall_that_drops_redirected_connections_is_noticed() {
+fn firewall_that_drops_redirected_connections_is_noticed() {
     let Some(lab) = Lab::new() else {
         return;
     };
@@ -80,7 +80,7 @@ fn a_firewall_that_drops_redirected_connections_is_noticed() {
 }
 
 #[test]
-fn a_changed_table_is_noticed() {
+fn changed_table_is_noticed() {
     let Some(lab) = Lab::new() else {
         return;
     };

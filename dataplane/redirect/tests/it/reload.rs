@@ -8,7 +8,7 @@ fn wait(lab: &Lab, condition: &str) {
 }
 
 #[test]
-fn a_reload_lets_nobody_in_and_breaks_no_connection() {
+fn reload_lets_nobody_in_and_breaks_no_connection() {
     let Some(mut lab) = Lab::new() else { return };
     // `keep` cannot install these settings, so the table stays missing after a reload.
     let settings = lab.file("redirect.yaml", "inbound_ports: [none]");
@@ -39,7 +39,7 @@ fn a_reload_lets_nobody_in_and_breaks_no_connection() {
 }
 
 #[test]
-fn callers_that_came_in_without_the_rules_are_closed() {
+fn connections_that_bypassed_the_rules_are_closed() {
     let Some(lab) = Lab::new() else { return };
     let install = "install --kuma-dp-user 5678 --capture-all --exclude-interfaces eth1 --exclude-inbound-ports 8081";
     lab.redirect(install);

@@ -59,7 +59,7 @@ fn assert_no_data(response: &Message) {
 }
 
 #[test]
-fn a_name_has_its_address() {
+fn mesh_name_resolves_to_its_address() {
     let response = ask(BACKEND, RecordType::A);
     let metadata = &response.metadata;
     assert_eq!((metadata.id, metadata.message_type), (0x1234, MessageType::Response));
@@ -71,14 +71,14 @@ fn a_name_has_its_address() {
 }
 
 #[test]
-fn a_name_without_an_address_of_the_family_exists_nevertheless() {
+fn name_without_an_address_of_the_family_gets_nodata() {
     assert_no_data(&ask(BACKEND, RecordType::AAAA));
     assert_eq!(ask("both.svc.mesh.local.", RecordType::AAAA).answers.len(), 1);
     assert_eq!(ask("both.svc.mesh.local.", RecordType::ANY).answers.len(), 2);
 }
 
 #[test]
-fn letters_match_in_either_case_and_come_back_as_they_were() {
+fn lookup_is_case_insensitive_and_preserves_the_query_case() {
     let response = ask("Backend.SVC.mesh.LOCAL.", RecordType::A);
     assert_eq!(response.answers.len(), 1);
     let wanted = Name::from_ascii("Backend.SVC.mesh.LOCAL.").unwrap();
@@ -86,7 +86,7 @@ fn letters_match_in_either_case_and_come_back_as_they_were() {
 }
 
 #[test]
-fn other_types_of_our_names_have_no_data() {
+fn other_record_types_of_mesh_names_get_nodata() {
     for kind in [
         RecordType::HTTPS,
         RecordType::TXT,
@@ -102,7 +102,7 @@ fn other_types_of_our_names_have_no_data() {
 }
 
 #[test]
-fn names_of_others_are_passed_on_whatever_is_asked() {
+fn foreign_names_are_forwarded_for_every_record_type() {
     for kind in [RecordType::A, RecordType::SRV, RecordType::TXT, RecordType::Unknown(4711)] {
         assert!(is_passed_on(&query("example.com.", kind)));
     }
@@ -122,7 +122,7 @@ fn names_of_others_are_passed_on_whatever_is_asked() {
 }
 
 #[test]
-fn below_our_domain_nobody_else_answers() {
+fn unknown_name_in_the_mesh_domain_gets_nxdomain() {
     let response = ask("gone.svc.mesh.local.", RecordType::A);
     assert_eq!(response.metadata.response_code, ResponseCode::NXDomain);
     let soa = &response.authorities[0];
@@ -134,7 +134,7 @@ fn below_our_domain_nobody_else_answers() {
 }
 
 #[test]
-fn a_name_in_another_domain_is_ours_alone() {
+fn mesh_name_in_a_custom_domain_is_answered_locally() {
     assert_eq!(ask("api.internal.", RecordType::A).answers.len(), 1);
     let none = ask("api.internal.", RecordType::AAAA);
     assert_no_data(&none);
@@ -142,7 +142,7 @@ fn a_name_in_another_domain_is_ours_alone() {
 }
 
 #[test]
-fn a_large_answer_is_truncated_for_udp_and_whole_over_tcp() {
+fn large_answer_is_truncated_for_udp_and_whole_over_tcp() {
     let many = query("many.svc.mesh.local.", RecordType::A);
     let short = ask_over(Transport::Udp, &many);
     assert!(short.metadata.truncation && short.to_vec().unwrap().len() <= 512);
@@ -158,7 +158,7 @@ fn a_large_answer_is_truncated_for_udp_and_whole_over_tcp() {
 }
 
 #[test]
-fn a_newer_version_of_edns_is_refused_as_the_rfc_wants() {
+fn newer_version_of_edns_is_refused_as_the_rfc_wants() {
     let mut newer = query(BACKEND, RecordType::A);
     let mut edns = Edns::new();
     edns.set_version(1);
@@ -168,7 +168,7 @@ fn a_newer_version_of_edns_is_refused_as_the_rfc_wants() {
 }
 
 #[test]
-fn before_there_is_a_table_clients_should_try_again() {
+fn mesh_names_get_servfail_before_the_table_arrives() {
     let asked = query(BACKEND, RecordType::A).to_vec().unwrap();
     let Reply::Answer(bytes) = answer(None, &asked, Transport::Udp) else {
         panic!("no answer");
@@ -181,7 +181,7 @@ fn before_there_is_a_table_clients_should_try_again() {
 }
 
 #[test]
-fn what_is_no_query_gets_no_answer() {
+fn non_query_messages_are_ignored() {
     let mut response = query(BACKEND, RecordType::A);
     response.metadata.message_type = MessageType::Response;
     response.add_answer(Record::from_rdata(Name::root(), 1, RData::A(A::new(10, 0, 0, 1))));
@@ -195,7 +195,7 @@ fn what_is_no_query_gets_no_answer() {
 }
 
 #[test]
-fn a_failure_repeats_the_question() {
+fn servfail_response_repeats_the_question() {
     let Reply::Answer(bytes) = failure(&query("example.com.", RecordType::TXT).to_vec().unwrap()) else {
         panic!("no answer");
     };
@@ -208,7 +208,7 @@ fn a_failure_repeats_the_question() {
 }
 
 #[test]
-fn damaged_queries_do_no_harm() {
+fn malformed_queries_do_not_panic() {
     let mut asked = query(BACKEND, RecordType::A);
     asked.set_edns(Edns::new());
     let asked = asked.to_vec().unwrap();
@@ -228,7 +228,7 @@ fn damaged_queries_do_no_harm() {
 }
 
 #[test]
-fn a_partial_table_asks_the_zone_for_the_parent_of_a_name() {
+fn partial_table_asks_the_zone_for_the_parent_of_a_name() {
     let table = Table::new(&Names {
         partial: true,
         ..names(&[("etcd-0.etcd.svc.mesh.local", &["241.0.0.1"])])
@@ -241,7 +241,7 @@ fn a_partial_table_asks_the_zone_for_the_parent_of_a_name() {
 }
 
 #[test]
-fn a_partial_table_denies_service_records_without_the_zone() {
+fn partial_table_denies_service_records_without_the_zone() {
     let table = Table::new(&Names {
         partial: true,
         ..names(&[("backend.svc.mesh.local", &["241.0.0.1"])])

@@ -200,7 +200,7 @@ fn with_fault(code: Code) -> Observation {
 }
 
 #[test]
-fn every_code_reaches_a_receiver_or_says_why_not() {
+fn every_finding_code_reaches_a_receiver_or_is_exempt() {
     assert_eq!(Chat::new().during(150, &Installation::new().observe()), NOTHING);
     let mut missed = Vec::new();
     for code in Code::ALL
@@ -222,7 +222,7 @@ fn every_code_reaches_a_receiver_or_says_why_not() {
 }
 
 #[test]
-fn a_workload_that_never_comes_back_is_not_resolved() {
+fn alarm_of_a_vanished_workload_is_closed_without_evidence() {
     for (hours, is_forgotten, wanted) in [
         (0, false, ""),
         (2, false, "Closed without evidence"),

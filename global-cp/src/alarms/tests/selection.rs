@@ -7,7 +7,7 @@ use super::{Selector, installation::Installation};
 use crate::alarms::silences::SilenceRequest;
 
 #[test]
-fn a_silence_takes_a_zone_before_its_service() {
+fn silence_name_may_have_a_zone_prefix() {
     let evidence = Installation::new().evidence;
     let id = |name: &str, zone: &str| {
         let request: SilenceRequest = serde_json::from_value(json!({"name": name, "zone": zone, "seconds": 5})).unwrap();

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn old_limits_are_lifted_and_a_users_values_stay() {
+    fn advice_raises_old_default_limits_and_keeps_user_values() {
         let breaker = |name, limits: Value| policy("MeshCircuitBreaker", name, "to", &json!({"connectionLimits": limits}));
         let old = json!({"maxConnections": 1024, "maxRequests": 50, "maxRetries": 3});
         let new = breaker(

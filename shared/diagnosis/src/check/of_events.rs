@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_ends_when_its_proxy_connects() {
+    fn proxy_refused_finding_clears_when_the_proxy_connects() {
         let (mesh, name) = (Mesh::new(), "web-1-4794zvx24vxdvzb9");
         let refused = || {
             found(

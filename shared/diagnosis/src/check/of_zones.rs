@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_that_the_global_does_not_know_is_shown() {
+    fn zone_check_unknown_to_the_global_is_shown() {
         let zones = vec![
             zone("east", vec![], check("newer", Verdict::Failed, "It is broken")),
             zone("west", vec![], vec![]),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_about_the_mesh_is_shown_once() {
+    fn finding_about_the_mesh_is_shown_once() {
         let east = || vec![zone("east", check("connections", Verdict::Failed, "web is offline"), vec![])];
         let known = check("connections", Verdict::Failed, "web in east is offline");
         assert_eq!(merged(known, east(), vec![]).1, ["web in east is offline"]);
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_without_an_answer_is_not_well() {
+    fn unresponsive_zone_gives_an_unknown_status() {
         let identities = check("identities", Verdict::Ok, "No MeshIdentity is known to have a problem");
         let (verdict, lines) = merged(identities, vec![], vec![offline("east"), offline("west")]);
         assert_eq!(verdict, Verdict::Unknown);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_zones_give_a_short_report() {
+    fn thousand_zones_give_a_short_report() {
         let names: Vec<String> = (0..1000).map(|number| format!("z{number}")).collect();
         let own = |name: &String| {
             let verdict = if name == "z899" { Verdict::Failed } else { Verdict::Warning };

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_fails_before_the_first_write_fails() {
+    fn disk_check_fails_before_the_first_write_does() {
         for (free, stored, wanted) in [
             (0, MIB, Verdict::Failed),
             (20 * MIB, MIB, Verdict::Warning),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_respond_may_have_pending_deletions() {
+    fn unreachable_node_makes_pending_deletions_unknown() {
         let pending = DeletionList {
             unreachable_nodes: vec![3],
             ..DeletionList::default()
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_policy_fails_and_a_held_secret_is_not_named() {
+    fn pending_policy_deletion_fails_and_secret_names_stay_hidden() {
         let judged = |kind: &str, needs_decision| {
             let item = HeldResource {
                 kind: kind.to_owned(),

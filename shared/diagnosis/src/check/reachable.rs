@@ -55,7 +55,7 @@ mod tests {
     use crate::why::tests::{Mesh, NOW};
 
     #[test]
-    fn only_entries_that_match_nothing_are_named() {
+    fn only_reachable_backends_that_match_nothing_are_reported() {
         let entry = |name: &str, port: u16| json!({"kind": "MeshService", "name": name, "port": port});
         let refs = [entry("backend", 8080), entry("backend", 81), entry("bakend", 8080)];
         let mesh = Mesh::new();

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_printed_command_applies_the_new_conditions_and_keeps_other_values() {
+    fn advised_command_updates_retry_conditions_and_keeps_other_values() {
         let [found] = findings(&policy("mesh-retry-all-shop", &old())).try_into().unwrap();
         assert_eq!(found.verdict, Verdict::Warning);
         let script = format!("ursactl() {{ printf '%s,' \"$@\"; echo; cat; }}; {}", found.advice);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_that_retries_503_gets_a_warning_with_the_new_conditions() {
+    fn default_that_retries_503_gets_a_warning_with_the_new_conditions() {
         let earlier = policy("mesh-retry-all-shop", &json!({"http": {"retryOn": earlier_conditions()}}));
         let [found] = findings(&earlier).try_into().unwrap();
         assert!(
@@ -149,14 +149,14 @@ mod tests {
     }
 
     #[test]
-    fn a_users_choice_gets_no_warning() {
+    fn user_defined_retry_conditions_get_no_warning() {
         assert_eq!(findings(&policy("own", &old())), []);
         let chosen = json!({"http": {"retryOn": ["5xx"]}, "grpc": {"numRetries": 0}});
         assert_eq!(findings(&policy("mesh-retry-all-shop", &chosen)), []);
     }
 
     #[test]
-    fn a_zone_refers_to_the_global_control_plane() {
+    fn advice_for_a_synced_policy_points_to_the_global() {
         let mut copy = policy("mesh-retry-all-shop-4266fddczv5d2fvv", &old());
         copy["labels"] = json!({"kuma.io/display-name": "mesh-retry-all-shop", "kuma.io/origin": "global"});
         let [found] = findings(&copy).try_into().unwrap();

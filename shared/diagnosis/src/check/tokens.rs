@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_warning_comes_in_the_last_fifth_of_a_life_and_at_most_30_days_before() {
+    fn expiry_warning_starts_at_last_fifth_of_lifetime_or_30_days() {
         let verdict = |days, now| {
             let token = token(TokenKind::Zone, "east", days);
             let verdict = findings(std::slice::from_ref(&token), now * DAY)

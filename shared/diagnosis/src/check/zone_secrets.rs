@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_state_of_a_mesh_gets_its_command() {
+    fn each_signing_key_state_gets_its_own_advice() {
         let (own, shared) = (Some(GLOBAL_ONLY), Some(secret::SHARED));
         let none = OlderZones::default();
         let kuma = OlderZones {

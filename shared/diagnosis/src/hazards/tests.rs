@@ -114,7 +114,7 @@ fn tcp_backend(mesh: &Mesh) {
 }
 
 #[test]
-fn a_tcp_port_in_an_older_zone_is_never_reported_as_closed() {
+fn tcp_port_in_an_older_zone_is_never_reported_as_closed() {
     let mut mesh = mesh(CLOSED);
     tcp_backend(&mesh);
     let older = json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}]});
@@ -129,7 +129,7 @@ fn a_tcp_port_in_an_older_zone_is_never_reported_as_closed() {
 }
 
 #[test]
-fn a_denied_path_on_a_tcp_port_is_told_if_callers_need_no_certificate() {
+fn path_denial_on_a_tcp_port_is_reported_without_mtls() {
     let mut mesh = mesh(&[]);
     tcp_backend(&mesh);
     let denial = of_workload("backend", json!({"deny": [{"path": {"type": "Prefix", "value": "/admin"}}]}));
@@ -165,7 +165,7 @@ fn a_denied_path_on_a_tcp_port_is_told_if_callers_need_no_certificate() {
 }
 
 #[test]
-fn a_guard_on_a_tcp_port_fails_an_open_mesh_and_refuses_in_a_closed_one() {
+fn http_guard_on_a_tcp_port_is_reported_in_open_and_closed_meshes() {
     for (kind, conf) in [(Kind::MeshJWT, tokens()), (Kind::MeshTrafficPermission, asks(&[]))] {
         let mut mesh = mesh(&[]);
         add_opa(&mut mesh, "east", "");
@@ -206,7 +206,7 @@ fn a_guard_on_a_tcp_port_fails_an_open_mesh_and_refuses_in_a_closed_one() {
 }
 
 #[test]
-fn a_port_whose_tokens_are_switched_off_is_not_named() {
+fn tcp_port_with_jwt_switched_off_is_not_reported() {
     let mut mesh = mesh(CLOSED);
     tcp_backend(&mesh);
     let all = json!({"rules": [{"default": tokens()}]});
@@ -226,14 +226,14 @@ fn a_port_whose_tokens_are_switched_off_is_not_named() {
 }
 
 #[test]
-fn a_guard_that_cannot_be_read_refuses_the_call() {
+fn unparsable_guard_policy_denies_the_call() {
     let mut mesh = mesh(&[]);
     mesh.store(Kind::MeshJWT, "damaged", Labels::new(), json!({"rules": 1}));
     one(&why(&mesh, "backend"), &["Failed: MeshJWT damaged cannot be read"]);
 }
 
 #[test]
-fn listeners_of_gateways_and_external_services_are_named() {
+fn http_guards_on_tcp_gateway_listeners_and_external_services_are_reported() {
     let mut mesh = mesh(&[]);
     add_opa(&mut mesh, "east", "");
     let edge = labels("east", &[("kuma.io/workload", "edge")]);
@@ -272,7 +272,7 @@ fn listeners_of_gateways_and_external_services_are_named() {
 }
 
 #[test]
-fn the_port_of_the_authorization_service_is_exempt_from_its_own_namespace_only() {
+fn port_of_the_authorization_service_is_exempt_from_its_own_namespace_only() {
     let mut mesh = mesh(CLOSED);
     add_opa(&mut mesh, "east", "");
     none(&write(
@@ -301,7 +301,7 @@ fn the_port_of_the_authorization_service_is_exempt_from_its_own_namespace_only()
 }
 
 #[test]
-fn a_service_in_several_namespaces_is_ambiguous_even_with_fail_open() {
+fn service_in_several_namespaces_is_ambiguous_even_with_fail_open() {
     let mut mesh = mesh(&[]);
     add_opa(&mut mesh, "east", "security");
     let mut conf = asks(&[]);
@@ -339,7 +339,7 @@ fn a_service_in_several_namespaces_is_ambiguous_even_with_fail_open() {
 }
 
 #[test]
-fn each_zone_prefers_its_own_service() {
+fn each_zone_prefers_its_own_authorization_service() {
     let mut mesh = mesh(&[]);
     let spec = of_workload("backend", asks(&[]));
     one(
@@ -372,7 +372,7 @@ fn each_zone_prefers_its_own_service() {
 }
 
 #[test]
-fn the_filter_of_a_route_is_judged_before_its_gateway_runs() {
+fn route_filter_is_checked_before_its_gateway_runs() {
     let mut mesh = mesh(&[]);
     add_opa(&mut mesh, "east", "security");
     add_opa(&mut mesh, "east", "apps");
@@ -388,7 +388,7 @@ fn the_filter_of_a_route_is_judged_before_its_gateway_runs() {
 }
 
 #[test]
-fn a_route_of_a_namespace_does_not_appear_in_calls_to_another() {
+fn namespaced_route_does_not_apply_to_other_namespaces() {
     let mut mesh = mesh(&[]);
     let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {}});
     let route = json!({"to": [{"targetRef": {"kind": "MeshService", "labels": {"kuma.io/display-name": "backend"}}, "rules": [rule]}]});
@@ -411,7 +411,7 @@ fn permissive(mesh: &mut Mesh) -> Vec<String> {
 }
 
 #[test]
-fn a_permissive_port_in_a_hidden_zone_fails() {
+fn permissive_port_in_a_hidden_zone_fails_the_check() {
     let mut mesh = mesh(&[]);
     let address = json!({"address": "192.0.2.9", "port": 443});
     mesh.store(Kind::MeshZoneAddress, "ingress-west", labels("west", &[(RELAY, "east")]), address);
@@ -431,7 +431,7 @@ fn a_permissive_port_in_a_hidden_zone_fails() {
 }
 
 #[test]
-fn outside_callers_that_look_local_are_told_with_their_address() {
+fn external_callers_that_appear_local_are_reported() {
     let redirected = json!({"redirectPortInbound": 15006});
     for (address, inbound, proxying, source) in [
         ("192.0.2.1", json!({"port": 6379}), &redirected, Some("127.0.0.6")),
@@ -496,7 +496,7 @@ fn only_the_dataplanes_that_a_guard_selects_are_parsed() {
 }
 
 #[test]
-fn a_route_that_matches_the_header_of_a_claim_is_told() {
+fn route_that_matches_a_jwt_claim_header_is_reported() {
     let mut mesh = mesh(&[]);
     mesh.proxy(
         "edge-1",

@@ -121,7 +121,7 @@ fn steering() -> Option<Value> {
 }
 
 #[test]
-fn the_deletion_of_a_route_is_blamed_only_if_the_route_is_older_than_the_failures() {
+fn deletion_of_a_route_is_blamed_only_if_the_route_is_older_than_the_failures() {
     let mut mesh = Mesh::new();
     mesh.store(Type::MeshHTTPRoute, "x", Labels::new(), steering().unwrap());
     let unchanged = revision(&mesh);
@@ -134,7 +134,7 @@ fn the_deletion_of_a_route_is_blamed_only_if_the_route_is_older_than_the_failure
 }
 
 #[test]
-fn a_change_is_blamed_only_if_it_can_cause_such_calls() {
+fn change_is_blamed_only_if_it_can_cause_the_failures() {
     let (request, idle) = (|time| timeout("requestTimeout", time), |time| timeout("streamIdleTimeout", time));
     let (allow, deny) = (Some(permission("allow", FRONTEND)), Some(deny_all()));
     let abort = inbound(json!({"http": [{"abort": {"httpStatus": 500, "percentage": 100}}]}));
@@ -201,7 +201,7 @@ fn a_change_is_blamed_only_if_it_can_cause_such_calls() {
 }
 
 #[test]
-fn a_policy_is_not_blamed_for_a_service_without_instances() {
+fn policy_is_not_blamed_for_a_service_without_instances() {
     for (state, status, is_blamed) in [
         ("Available", None, true),
         ("Unavailable", None, false),
@@ -230,7 +230,7 @@ fn a_policy_is_not_blamed_for_a_service_without_instances() {
 }
 
 #[test]
-fn the_harmful_change_is_found_among_harmless_ones_for_as_long_as_it_is_in_effect() {
+fn harmful_change_is_found_among_harmless_ones_for_as_long_as_it_is_in_effect() {
     let mut mesh = Mesh::new();
     let unchanged = revision(&mesh);
     for minutes in 10..20 {
@@ -294,7 +294,7 @@ fn refusals_after_a_lock_get_the_advice_to_allow_the_caller() {
 }
 
 #[test]
-fn the_change_of_a_zone_is_examined_by_its_copy() {
+fn zone_change_is_diagnosed_from_its_synced_copy() {
     let mut mesh = Mesh::new();
     mesh.store(Type::MeshTrafficPermission, "shut", labels("east", &[]), deny_all());
     let reason = |zone: &str, after: u64| {
@@ -310,7 +310,7 @@ fn the_change_of_a_zone_is_examined_by_its_copy() {
 }
 
 #[test]
-fn a_rollout_is_named_as_a_rollout_while_it_runs_and_after_it_has_stored_its_changes() {
+fn rollout_is_blamed_by_name_while_running_and_after_commit() {
     for end in [Step::Commit(String::new()), Step::Abort(String::new())] {
         let mut mesh = Mesh::new();
         mesh.store(Type::Mesh, "default", Labels::new(), json!({}));
@@ -348,7 +348,7 @@ fn a_rollout_is_named_as_a_rollout_while_it_runs_and_after_it_has_stored_its_cha
 }
 
 #[test]
-fn a_full_circuit_breaker_is_named_with_its_limit() {
+fn full_circuit_breaker_is_named_with_its_limit() {
     let mut mesh = Mesh::new();
     let limits = outbound(json!({"connectionLimits": {"maxRequests": 2, "maxConnections": 1024}}));
     mesh.store(Type::MeshCircuitBreaker, "tight", Labels::new(), limits.unwrap());
@@ -360,7 +360,7 @@ fn a_full_circuit_breaker_is_named_with_its_limit() {
 }
 
 #[test]
-fn the_failing_calls_of_a_service_are_blamed_before_they_have_an_alarm() {
+fn failing_dependency_is_blamed_before_it_has_an_alarm() {
     let mesh = Mesh::new();
     let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
     let mut edge = findings(&mut evidence).edges[0].edge.clone();
@@ -377,7 +377,7 @@ fn the_failing_calls_of_a_service_are_blamed_before_they_have_an_alarm() {
 }
 
 #[test]
-fn a_dependency_is_the_root_although_its_caller_reports_late() {
+fn dependency_is_the_root_although_its_caller_reports_late() {
     let mesh = Mesh::new();
     for (later, blame) in [(MAX_INTERVAL_SECONDS + 2, Blame::Dependency), (55, Blame::Application)] {
         let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
@@ -392,7 +392,7 @@ fn a_dependency_is_the_root_although_its_caller_reports_late() {
 }
 
 #[test]
-fn a_dead_authorization_service_is_the_cause_and_not_the_application_that_it_protects() {
+fn dead_authorization_service_is_the_cause_and_not_the_application_that_it_protects() {
     let mut mesh = Mesh::new();
     mesh.add_authorizer(false);
     let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, Reason::Status(503));
@@ -413,7 +413,7 @@ fn a_dead_authorization_service_is_the_cause_and_not_the_application_that_it_pro
 }
 
 #[test]
-fn refusals_are_an_alarm_only_if_the_mesh_may_have_made_them() {
+fn denied_calls_alarm_only_if_the_mesh_may_have_denied_them() {
     let limit = inbound(json!({"local": {"http": {"requestRate": {"num": 1, "interval": "1s"}}}}));
     for (policy, status, is_alarm) in [
         (None, 404, false),
@@ -437,7 +437,7 @@ fn refusals_are_an_alarm_only_if_the_mesh_may_have_made_them() {
 }
 
 #[test]
-fn a_limit_that_has_answered_few_requests_does_not_turn_the_applications_refusals_into_an_alarm() {
+fn rarely_hit_rate_limit_is_not_blamed_for_application_refusals() {
     use ursa_traffic::intercepted::{FEATURE, Intercepted};
     let mut mesh = Mesh::new();
     let limit = inbound(json!({"local": {"http": {"requestRate": {"num": 1, "interval": "1s"}}}}));
@@ -470,7 +470,7 @@ fn a_limit_that_has_answered_few_requests_does_not_turn_the_applications_refusal
 }
 
 #[test]
-fn an_alarm_that_its_zone_has_forgotten_is_over_only_after_good_calls() {
+fn alarm_lost_by_its_zone_resolves_only_after_successful_calls() {
     let mesh = Mesh::new();
     let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
     evidence.findings[0].zone = "east".to_owned();
@@ -503,7 +503,7 @@ fn an_alarm_that_its_zone_has_forgotten_is_over_only_after_good_calls() {
 }
 
 #[test]
-fn after_a_zone_has_forgotten_an_alarm_neither_chance_nor_another_port_nor_another_alarm_ends_it() {
+fn alarm_lost_by_its_zone_is_not_resolved_by_unrelated_evidence() {
     let mesh = Mesh::new();
     let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
     evidence.findings[0].zone = "east".to_owned();

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_allowed_by_name_only_where_envoy_will_see_that_name() {
+    fn host_is_allowed_by_name_only_where_envoy_will_see_that_name() {
         let allowed = [Match {
             kind: MatchType::Domain,
             value: "*.example.com".to_owned(),

@@ -62,7 +62,7 @@ fn apply(mesh: &mut Mesh, found: &Suggestions) {
 }
 
 #[test]
-fn only_the_callers_that_were_let_in_are_allowed() {
+fn suggested_permissions_allow_only_callers_that_got_through() {
     let mut mesh = Mesh::new();
     mesh.store(
         Kind::MeshTrafficPermission,
@@ -114,7 +114,7 @@ fn only_the_callers_that_were_let_in_are_allowed() {
 }
 
 #[test]
-fn a_service_of_several_zones_is_allowed_in_each_and_an_external_one_at_the_egress() {
+fn suggestions_cover_multi_zone_services_per_zone_and_external_ones_at_the_egress() {
     let mut mesh = Mesh::new();
     let selector = json!({"meshService": {"matchLabels": {"kuma.io/display-name": "backend"}}});
     let both = json!({"selector": selector, "ports": [{"port": 8080, "name": "web", "appProtocol": "http"}]});
@@ -153,7 +153,7 @@ fn a_service_of_several_zones_is_allowed_in_each_and_an_external_one_at_the_egre
 }
 
 #[test]
-fn a_timeout_needs_enough_answers_and_leaves_room() {
+fn suggested_timeout_needs_enough_responses_and_has_headroom() {
     let mesh = Mesh::new();
     let suggest = |times: &[(f64, u64)], timed_out| {
         let mut flow = flow(FRONTEND, backend("west"), 5000);
@@ -181,7 +181,7 @@ fn a_timeout_needs_enough_answers_and_leaves_room() {
 }
 
 #[test]
-fn names_are_short_and_tell_ports_apart() {
+fn suggested_policy_names_are_bounded_and_unique_per_port() {
     let catalog = Mesh::new().catalog();
     let state = MeshState::new(&catalog, "default", None, NOW);
     let name = |name: &str, port: &str| {
@@ -203,7 +203,7 @@ fn names_are_short_and_tell_ports_apart() {
 }
 
 #[test]
-fn a_workload_does_not_get_the_outside_hosts_of_another() {
+fn suggested_passthrough_has_only_the_workloads_own_hosts() {
     let mut mesh = Mesh::new();
     let http = |kind: &str, value: &str| json!({"type": kind, "value": value, "port": 80, "protocol": "http"});
     let own = json!([http("Domain", "a.example.com"), http("CIDR", "198.51.100.0/24")]);
@@ -233,7 +233,7 @@ fn a_workload_does_not_get_the_outside_hosts_of_another() {
 }
 
 #[test]
-fn a_caller_without_a_sidecar_gets_no_permission_and_keeps_only_its_port_open() {
+fn caller_without_a_sidecar_gets_no_permission_and_keeps_only_its_port_open() {
     let flows = [flow("outside", backend("east"), 0), flow(FRONTEND, backend("west"), 7)];
     let found = suggested(&Mesh::new(), permissions, &flows);
     assert!(found.items.len() == 1 && found.skipped.is_empty(), "{found:#?}");
@@ -243,7 +243,7 @@ fn a_caller_without_a_sidecar_gets_no_permission_and_keeps_only_its_port_open() 
 }
 
 #[test]
-fn a_caller_of_a_port_without_a_service_is_allowed_at_that_port() {
+fn caller_of_a_port_without_a_service_is_allowed_at_that_port() {
     let mut mesh = Mesh::new();
     mesh.store(Kind::MeshTrafficPermission, "all", Labels::new(), permission("allow", FRONTEND));
     let shop = ("k8s.kuma.io/namespace", "shop");

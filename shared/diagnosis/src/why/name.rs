@@ -396,7 +396,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_are_written_in_many_ways() {
+    fn service_name_parses_from_names_urls_and_addresses() {
         for (text, kind, host, port) in [
             ("backend", None, "backend", None),
             ("http://[fd00::7]/", None, "fd00::7", Some("80")),

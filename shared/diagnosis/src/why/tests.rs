@@ -198,7 +198,7 @@ fn ends(explanation: &Explanation, step: Step, message: &str, advice: &str) {
 }
 
 #[test]
-fn a_call_that_works_has_no_problem_by_whichever_name() {
+fn working_call_has_no_problems_under_any_service_name() {
     let mesh = Mesh::new();
     for caller in ["frontend-1", "frontend"] {
         for (service, zone) in [
@@ -251,7 +251,7 @@ fn caller_in_two_zones_names_both_and_can_be_chosen_by_its_zone() {
 }
 
 #[test]
-fn names_that_lead_nowhere_get_suggestions() {
+fn unknown_caller_or_service_gets_suggestions() {
     let mesh = Mesh::new();
     for (caller, service, step, message, advice) in [
         (
@@ -286,7 +286,7 @@ fn names_that_lead_nowhere_get_suggestions() {
 }
 
 #[test]
-fn the_caller_has_to_be_there_and_to_have_an_outbound() {
+fn caller_must_be_connected_and_have_an_outbound() {
     let mesh = Mesh::new();
     mesh.offline("frontend-1");
     ends(
@@ -319,7 +319,7 @@ fn the_caller_has_to_be_there_and_to_have_an_outbound() {
 }
 
 #[test]
-fn an_identity_is_needed_where_the_other_side_asks_for_one() {
+fn caller_needs_an_identity_if_the_server_requires_mtls() {
     let mut mesh = Mesh::new();
     let plain = json!({"subscriptions": [{"connectTime": EARLIER}]});
     mesh.observe(Kind::DataplaneInsight, "frontend-1", Labels::new(), plain.clone());
@@ -353,7 +353,7 @@ fn an_identity_is_needed_where_the_other_side_asks_for_one() {
 }
 
 #[test]
-fn another_zone_needs_an_ingress_and_the_service_a_proxy_that_is_ready() {
+fn cross_zone_call_needs_an_ingress_and_a_ready_proxy() {
     let mut mesh = Mesh::new();
     mesh.delete(Kind::MeshZoneAddress, "ingress-west");
     ends(
@@ -390,7 +390,7 @@ fn another_zone_needs_an_ingress_and_the_service_a_proxy_that_is_ready() {
 }
 
 #[test]
-fn permissions_are_named_and_a_missing_one_is_given_as_an_example() {
+fn denial_names_its_permission_or_suggests_a_missing_one() {
     let mut mesh = Mesh::new();
     mesh.store(Kind::MeshTrafficPermission, "nobody", Labels::new(), permission("deny", FRONTEND));
     ends(
@@ -412,7 +412,7 @@ fn permissions_are_named_and_a_missing_one_is_given_as_an_example() {
 }
 
 #[test]
-fn a_server_outside_is_called_through_an_egress_that_lets_the_caller_out() {
+fn external_service_needs_an_egress_that_allows_the_caller() {
     let mut mesh = Mesh::new();
     let api = json!({"match": {"port": 80, "protocol": "http"}, "endpoints": [{"address": "api.example.com", "port": 443}]});
     mesh.store(
@@ -444,7 +444,7 @@ fn a_server_outside_is_called_through_an_egress_that_lets_the_caller_out() {
 }
 
 #[test]
-fn what_is_not_known_is_not_called_a_failure() {
+fn unknown_state_is_not_reported_as_a_failure() {
     let mesh = Mesh::new();
     let mut left = insight();
     left["subscriptions"][0]["disconnectTime"] = json!(EARLIER);
@@ -474,7 +474,7 @@ fn what_is_not_known_is_not_called_a_failure() {
 }
 
 #[test]
-fn a_permission_for_some_requests_is_told_and_a_path_is_checked() {
+fn path_limited_permission_is_reported_and_checked_against_the_path() {
     let mut mesh = Mesh::new();
     let mut spec = permission("allow", FRONTEND);
     let lists = &mut spec["rules"][0]["default"];
@@ -495,7 +495,7 @@ fn a_permission_for_some_requests_is_told_and_a_path_is_checked() {
 }
 
 #[test]
-fn a_caller_without_a_sidecar_gets_in_only_where_the_port_is_permissive() {
+fn caller_without_a_sidecar_gets_in_only_where_the_port_is_permissive() {
     let mut mesh = Mesh::new();
     ends(&mesh.why("outside", "backend"), Step::Permission, "outside has none", "Permissive");
     ends(&mesh.why("outside", "backent"), Step::Name, "no service", "Did you mean backend?");

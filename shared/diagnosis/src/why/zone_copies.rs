@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_with_other_policies_makes_a_denial_unknown() {
+    fn zone_with_other_policies_makes_a_denial_unknown() {
         assert_eq!(outcome(2, 0, &[]), Outcome::Fails);
         assert_eq!(outcome(2, 0, &[("MeshTrafficPermission", "other")]), Outcome::Fails);
         assert_eq!(outcome(2, 0, &[("MeshTrafficPermission", "default")]), Outcome::Unknown);

@@ -25,7 +25,7 @@ fn add_paths(schema: &Value, path: &str, paths: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn the_table_has_every_kind_field_and_value() {
+fn capability_table_lists_every_kind_field_and_value() {
     let mut paths: BTreeSet<String> = ALL.iter().map(Kind::to_string).collect();
     for kind in ALL.iter().filter(|kind| kind.descriptor().tier_zone == Tier::Durable) {
         add_paths(&kind.schema(), kind.name(), &mut paths);
@@ -49,7 +49,7 @@ fn the_table_has_every_kind_field_and_value() {
 }
 
 #[test]
-fn each_line_names_a_release_and_a_release_that_adds_protection_has_its_own_level() {
+fn release_that_adds_a_security_field_has_a_new_feature_level() {
     assert_eq!(env!("CARGO_PKG_VERSION").parse(), Ok(Release::CURRENT));
     assert_eq!(Release::all().next_back(), Some(Release::CURRENT));
     for line in lines() {
@@ -94,7 +94,7 @@ fn protecting_policies() -> Vec<(Kind, Value)> {
 }
 
 #[test]
-fn no_zone_gets_a_protecting_field_that_it_would_ignore() {
+fn older_zone_never_gets_a_security_field_it_would_ignore() {
     let (policies, labels) = (protecting_policies(), Labels::new());
     let fields = |release| unknown_to(release).filter(|one| matches!(one.part, Part::Field(..)));
     for field in fields(Release::V0_1).filter(|one| one.kind.descriptor().flags.requested_by_zone()) {
@@ -117,7 +117,7 @@ fn no_zone_gets_a_protecting_field_that_it_would_ignore() {
 }
 
 #[test]
-fn a_provider_whose_claims_a_zone_cannot_check_accepts_no_token() {
+fn jwt_claims_fall_back_to_rejecting_all_tokens_in_older_zones() {
     let (kind, spec) = protecting_policies().pop().unwrap();
     let Fallback::Stricter(stricter) = fallback(Release::V0_2, kind, &spec) else {
         panic!("0.2 gets the claims");
@@ -128,7 +128,7 @@ fn a_provider_whose_claims_a_zone_cannot_check_accepts_no_token() {
 }
 
 #[test]
-fn a_label_protects_unless_it_is_absent_or_open() {
+fn guards_label_counts_as_used_unless_absent_or_open() {
     let guards = unknown_to(Release::V0_4).next().unwrap();
     let is_used = |value: Option<&str>| {
         let labels = value.map(|value| ("ursa.io/guards".to_owned(), value.to_owned()));

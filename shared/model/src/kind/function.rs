@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_url_says_region_and_service() {
+    fn aws_region_and_service_are_derived_from_the_url() {
         for (url, region, service) in [
             ("https://abc.lambda-url.eu-west-1.on.aws", "eu-west-1", "lambda"),
             ("https://abc.execute-api.us-east-2.amazonaws.com", "us-east-2", "execute-api"),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let refused = |spec: &Value| Kind::MeshExternalService.written(spec).unwrap_err().to_string();
         for (kind, more, begin) in [
             ("AWSLambda", json!({"url": "http://a.test"}), ".url: must be an address"),

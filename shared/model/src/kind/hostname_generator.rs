@@ -241,7 +241,7 @@ mod tests {
 
     /// The expected names are those in Kuma's documentation.
     #[test]
-    fn the_defaults_name_each_service_once() {
+    fn default_generators_give_each_service_one_hostname() {
         let named = |resource: &Resource| -> Vec<String> {
             let all = defaults(true).into_iter().chain(defaults(false));
             let generators = all.map(|(_, spec)| serde_json::from_value::<HostnameGenerator>(spec).unwrap());
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_a_zone_is_the_same_in_that_zone() {
+    fn zone_qualified_hostname_is_the_same_inside_that_zone() {
         let pod = [
             ("statefulset.kubernetes.io/pod-name", "db-0"),
             ("k8s.kuma.io/service-name", "db"),
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_names_nothing_is_told() {
+    fn generator_that_selects_nothing_gets_a_warning() {
         let warnings = |selector: Value| {
             let written = Kind::HostnameGenerator.written(&json!({"selector": selector, "template": "{{ .Name }}.local"}));
             written.unwrap().warnings
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_gives_no_name_says_why() {
+    fn invalid_template_error_says_why() {
         let written = |template: &str| {
             let written = Kind::HostnameGenerator.written(&json!({"selector": {"meshService": {}}, "template": template}));
             written.map(drop).map_err(|violations| violations.to_string())

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_in_a_header_name_is_refused_if_new() {
+    fn wildcard_in_a_header_name_is_refused_if_new() {
         let name = "x-auth-*";
         let request = json!({"headers": [{"type": "Present", "name": name}]});
         for case in [
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invisible_character_or_a_wildcard_in_a_path_is_refused_if_new() {
+    fn invisible_character_or_a_wildcard_in_a_path_is_refused_if_new() {
         for (path, code) in [
             ("/a\u{200b}", "U+200B"),
             ("/\u{feff}a", "U+FEFF"),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_looks_like_a_pattern_gets_a_warning() {
+    fn path_that_looks_like_a_pattern_gets_a_warning() {
         for (path, form) in [
             ("/a/:id", "a path with a placeholder"),
             ("/a/<id>/b", "a path with a placeholder"),

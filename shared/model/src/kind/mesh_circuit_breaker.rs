@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         let conf = json!({
             "connectionLimits": {"maxConnections": 1, "maxConnectionPools": 2, "maxPendingRequests": 3, "maxRetries": 4, "maxRequests": 5},
             "outlierDetection": {
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kuma_2_says_by_from_is_kept_if_it_is_about_all_traffic() {
+    fn kuma_2_from_is_kept_only_for_mesh_targets() {
         let conf = json!({"connectionLimits": {"maxConnections": 1}});
         let of = |kind: &str| json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}], "from": [{"targetRef": {"kind": kind}, "default": conf}]});
         assert_eq!(canonical(of("Mesh")), Ok(of("Mesh")));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let outlier = |o: Value| {
             let mut o = o;
             o["detectors"] = json!({"totalFailures": {}});

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         let conf = json!({"http": [
             {"abort": {"httpStatus": 503, "percentage": "2.5"}, "delay": {"value": "5s", "percentage": 5}},
             {"responseBandwidth": {"limit": "50Mbps", "percentage": 100}}
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let abort = |status: u32, percentage: Value| http(json!([{}, {"abort": {"httpStatus": status, "percentage": percentage}}]));
         for (spec, want) in [
             (abort(199, json!(1)), "rules[0].default.http[1].abort.httpStatus"),
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_effect_is_told() {
+    fn fault_without_effect_gets_a_warning() {
         let warnings = |spec: Value| Kind::MeshFaultInjection.written(&spec).unwrap().warnings;
         let to = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": []}}]});
         assert!(warnings(to)[0].starts_with("to has no effect"));
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_have_units() {
+    fn bandwidth_limits_parse_with_units() {
         let read = |limit: &str| {
             ResponseBandwidth {
                 limit: limit.into(),

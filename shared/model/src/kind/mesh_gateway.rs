@@ -364,12 +364,12 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         assert_eq!(Kind::MeshGateway.written(&gateway()).unwrap().spec, gateway());
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let inline = json!({"type": "InsecureInline", "insecureInline": {"value": "key"}});
         for (pointer, value, field) in [
             ("/targetRef/labels", json!({"app": "edge"}), "targetRef.labels"),
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_gateway_does_is_refused_in_routes_to_services() {
+    fn gateway_only_fields_are_rejected_in_service_routes() {
         let route = |kind: &str| {
             let cors = json!({"type": "CORS", "cors": {"allowOrigins": ["https://*.shop.test"]}});
             let backend = json!({"kind": "GatewayBackend", "sectionName": "old"});

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         let headers = json!({"set": [{"name": "x-a", "value": "1"}], "add": [{"name": "x-b", "value": "2"}]});
         let all = of_proxies(json!({"mode": "Shadow", "http": {
             "disabled": false, "requestRate": {"num": 5, "interval": "1s"}, "onRateLimit": {"status": 429, "headers": headers}}}));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let rate = |num: u32, interval: &str| of_proxies(json!({"http": {"requestRate": {"num": num, "interval": interval}}}));
         let good = json!({"http": {"requestRate": {"num": 1, "interval": "1s"}}});
         for (spec, want) in [

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         let spec = to_mesh(json!({
             "interval": "10s", "timeout": "2s", "unhealthyThreshold": 3, "healthyThreshold": 1, "initialJitter": "5s", "intervalJitter": "6s",
             "intervalJitterPercent": 10, "failTrafficOnPanic": true, "eventLogPath": "/tmp/health.log", "alwaysLogHealthCheckFailures": true,
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let with = |field: &str, value: Value| {
             let mut conf = json!({"tcp": {}});
             conf[field] = value;

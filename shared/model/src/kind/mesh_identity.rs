@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_zone_could_use_is_refused_by_its_field() {
+    fn invalid_spec_error_names_the_field() {
         let secret = json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": "a"}});
         let both = json!({"certificate": secret, "privateKey": secret});
         for (spec, fields) in [
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_that_gives_nothing_is_refused_to_writers_alone() {
+    fn invalid_spiffe_template_is_rejected_only_on_write() {
         let spec = json!({"selector": {"dataplane": {}}, "spiffeID": {"path": "/app/{{ .Worklaod }}"}});
         let written = Kind::MeshIdentity.written(&spec).unwrap();
         assert!(
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_has_its_message_also_when_it_is_empty() {
+    fn condition_serializes_an_empty_message() {
         let stored = json!({"conditions": [{"type": "Ready", "status": "True", "reason": "Ready"}]});
         let status: MeshIdentityStatus = serde_json::from_value(stored).unwrap();
         let shown = serde_json::to_value(status).unwrap();
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_is_inline_only_as_a_whole() {
+    fn inline_ca_needs_both_certificate_and_key_inline() {
         let inline = |value: &str| json!({"type": "InsecureInline", "insecureInline": {"value": value}});
         let secret = json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": "a"}});
         let read = |key: Value| -> MeshIdentity {

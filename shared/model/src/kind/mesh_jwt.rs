@@ -455,7 +455,7 @@ mod tests {
     use crate::Kind;
 
     #[test]
-    fn a_policy_that_would_let_others_in_is_refused() {
+    fn insecure_jwt_provider_settings_are_rejected() {
         let provider = json!({"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}});
         let found = |change: &dyn Fn(&mut serde_json::Value)| {
             let mut conf = json!({"providers": [provider.clone()], "requirements": [

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives_and_defaults_are_kumas() {
+    fn every_field_round_trips_and_defaults_match_kuma() {
         let profiles = json!({"appendProfiles": [{"name": "Basic"}, {"name": "None"}],
             "exclude": [{"type": "Regex", "match": "envoy_.*ssl"}], "include": [{"type": "Exact", "match": "a"}]});
         let reference = json!({"kind": "MeshOpenTelemetryBackend", "labels": {"a": "b"}});
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_the_field_as_kuma_does() {
+    fn invalid_spec_error_names_the_field() {
         let backend = |backend: Value| json!({"backends": [backend]});
         let profiles = |field: &str, value: Value| json!({"sidecar": {"profiles": {field: [value]}}});
         for (conf, want) in [
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leads_nowhere_is_refused_when_it_is_written() {
+    fn unusable_paths_and_addresses_are_rejected_on_write() {
         let spec = json!({"default": {"applications": [{"port": 1, "path": "/a b"}, {"port": 1, "address": "0.0.0.0"}],
             "backends": [{"type": "Prometheus", "prometheus": {"path": "/a?b"}}]}});
         assert!(canonical(spec.clone()).is_ok());

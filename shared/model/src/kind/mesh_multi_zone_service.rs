@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_without_protocol_is_tcp() {
+    fn port_without_protocol_is_tcp() {
         let of = |port: Value| json!({"selector": {"meshService": {"matchLabels": {"a": "b"}}}, "ports": [port]});
         assert_eq!(canonical(of(json!({"port": 1}))), Ok(of(json!({"port": 1, "appProtocol": "tcp"}))));
         let whole = of(json!({"name": "http", "port": 80, "appProtocol": "http"}));
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let selector = json!({"meshService": {"matchLabels": {"a": "b"}}});
         for (spec, want) in [
             (json!({"selector": selector, "ports": []}), "ports"),

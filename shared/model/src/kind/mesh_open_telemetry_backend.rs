@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives_and_bad_ones_are_named() {
+    fn every_field_round_trips_and_errors_name_the_field() {
         let env = json!({"mode": "Required", "precedence": "ExplicitFirst", "allowSignalOverrides": false});
         let all = json!({"endpoint": {"address": "a.test", "port": 4318, "path": "/otlp"}, "protocol": "http", "env": env});
         assert_eq!(canonical(all.clone()), Ok(all));

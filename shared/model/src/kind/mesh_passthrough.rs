@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives_and_tcp_is_the_default() {
+    fn every_field_round_trips_and_protocol_defaults_to_tcp() {
         let spec = matched(json!([
             {"type": "Domain", "value": "*.example.com", "port": 443, "protocol": "tls"},
             {"type": "Domain", "value": "*", "port": 80, "protocol": "http"},
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let first = |rest: &str| vec![format!("default.appendMatch[0].{rest}")];
         for (bad, want) in [
             (json!({"type": "Domain", "value": "a.example"}), first("protocol")),

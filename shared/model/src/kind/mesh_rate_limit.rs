@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         let http = json!({
             "disabled": false, "requestRate": {"num": 5, "interval": "1s"},
             "onRateLimit": {"status": 423, "headers": {"set": [{"name": "x-a", "value": "1"}], "add": [{"name": "x-b", "value": "2"}]}}
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let rate = json!({"num": 1, "interval": "1s"});
         let http = |conf: Value| of_proxies(json!({"default": {"local": {"http": conf}}}));
         let caller = json!({"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}});

@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         let limited = json!({"resetHeaders": [{"name": "retry-after", "format": "Seconds"}, {"name": "x", "format": "UnixTimestamp"}], "maxInterval": "5m0s"});
         let spec = to_mesh(json!({
             "tcp": {"maxConnectAttempt": 5},
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions() {
+    fn retry_on_conditions_parse_and_invalid_ones_fail() {
         assert_eq!(HttpRetryOn::parse("GatewayError"), Some(HttpRetryOn::Condition("gateway-error")));
         assert_eq!(HttpRetryOn::parse("HttpMethodPut"), Some(HttpRetryOn::Method("PUT")));
         assert_eq!(HttpRetryOn::parse("429"), Some(HttpRetryOn::Status(429)));
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let at = |rest: &str| vec![format!("to[0].default{rest}")];
         for (spec, want) in [
             (to_mesh(json!({})), at("")),

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         let backend = json!({"kind": "MeshService", "labels": {"a": "b"}, "port": 1, "weight": 9});
         let external = json!({"kind": "MeshExternalService", "labels": {"a": "b"}, "weight": 1});
         let rules = json!([{"default": {"backendRefs": [backend, external]}}]);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let service = json!({"kind": "MeshService", "labels": {"a": "b"}});
         let of = |rules: Value| json!({"to": [{"targetRef": service, "rules": rules}]});
         let good = json!({"default": {"backendRefs": [service]}});

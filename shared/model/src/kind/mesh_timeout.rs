@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn absent_stays_absent_and_durations_are_go_s() {
+    fn absent_fields_stay_absent_and_durations_use_go_format() {
         let spec = json!({
             "to": [{"targetRef": {"kind": "MeshHTTPRoute", "labels": {"a": "b"}}, "default": {"idleTimeout": "60m", "http": {"requestTimeout": "0s"}}}],
             "proxyTypes": ["Sidecar"]
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kuma_2_says_of_proxy_types_is_kept() {
+    fn kuma_2_proxy_types_are_kept() {
         let spec = json!({
             "targetRef": {"kind": "Mesh", "proxyTypes": ["Gateway"]},
             "to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"streamIdleTimeout": "5s"}}}]
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kuma_2_says_by_from_is_kept_if_it_is_about_all_traffic() {
+    fn kuma_2_from_is_kept_only_for_mesh_targets() {
         let conf = json!({"idleTimeout": "5m0s"});
         let of = |kind: &str| json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}], "from": [{"targetRef": {"kind": kind}, "default": conf}]});
         assert_eq!(canonical(of("Mesh")), Ok(of("Mesh")));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn good_ones() {
+    fn valid_specs_are_accepted() {
         for spec in [
             json!({"rules": [{"default": {"connectionTimeout": "10s", "http": {"requestHeadersTimeout": "1s", "maxStreamDuration": "0s"}}}]}),
             json!({"targetRef": {"kind": "Dataplane", "sectionName": "http"}, "rules": [
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let conf = json!({"idleTimeout": "1s"});
         let mesh = json!({"kind": "Mesh"});
         let caller = json!({"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}});

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         let ciphers = json!([
             "ECDHE-ECDSA-AES128-GCM-SHA256",
             "ECDHE-ECDSA-AES256-GCM-SHA384",
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         for (spec, want) in [
             (of("Mesh", json!({"mode": "Lax"})), "rules[0].default.mode"),
             (of("Mesh", json!({"tlsCiphers": ["RC4"]})), "rules[0].default.tlsCiphers[0]"),

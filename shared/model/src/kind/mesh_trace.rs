@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_survives() {
+    fn spec_with_every_field_round_trips() {
         let zipkin =
             json!({"url": "http://a.test:9411/api/v2/spans", "traceId128bit": true, "apiVersion": "httpProto", "sharedSpanContext": false});
         let tags = json!([{"name": "a", "literal": "b"}, {"name": "c", "header": {"name": "x-c", "default": "d"}}]);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         let with = |field: &str, value: Value| json!({"default": {"backends": [], field: value}});
         let zipkin = |url: &str| to(json!({"type": "Zipkin", "zipkin": {"url": url}}));
         let datadog = |url: &str| to(json!({"type": "Datadog", "datadog": {"url": url}}));

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_demo_s_permission_is_canonical() {
+    fn demo_permission_is_canonical() {
         let spec = json!({
             "targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": "backend"}},
             "rules": [{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": "spiffe://default.east.mesh.local/workload/frontend"}}]}}]
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn good_ones() {
+    fn valid_specs_are_accepted() {
         for caller in [
             json!({"spiffeID": {"type": "Prefix", "value": "spiffe://trust.domain"}}),
             json!({"spiffeID": {"type": "Exact", "value": "spiffe://td/ns/a-b/sa/c.d_E"}, "sni": {"type": "Exact", "value": "sni.msvc.default.west.backend.http"}}),
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_that_ends_within_a_name_is_told() {
+    fn spiffe_prefix_that_ends_mid_segment_gets_a_warning() {
         let warnings = |kind: &str, value: &str| {
             let written = Kind::MeshTrafficPermission.written(&allow(json!({"spiffeID": {"type": kind, "value": value}})));
             written.unwrap().warnings
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_no_request_has_is_refused() {
+    fn path_that_no_request_can_match_is_rejected() {
         let path = |value: &str| allow(json!({"path": {"type": "Prefix", "value": value}}));
         for good in ["/", "/api/", "/users/@me", "/caf\u{e9}/a b"] {
             (Kind::MeshTrafficPermission.descriptor().canonical)(path(good)).unwrap();
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_name_their_field() {
+    fn invalid_spec_error_names_the_field() {
         assert_eq!(fields(json!({})), ["rules"]);
         assert_eq!(fields(json!({"rules": []})), ["rules"]);
         assert_eq!(fields(json!({"rules": [{}]})), ["rules[0].default"]);

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn base64_in_any_form_is_stored_in_one() {
+    fn base64_variants_are_normalized() {
         for (text, plain) in [
             ("AAEC/f7/", "AAEC/f7/"),
             ("AAEC\n/f7/\n", "AAEC/f7/"),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_base64_is_refused() {
+    fn invalid_base64_is_rejected() {
         for text in ["***", "A", "AAA=A", "AA=A", "ä", "a b!"] {
             assert_eq!(data(text), Err("data: must be base64".to_owned()), "{text:?}");
         }

@@ -148,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn vault_needs_no_field() {
+    fn vault_issuer_has_no_required_fields() {
         let read = read("vault", json!({})).unwrap();
         assert_eq!(read.signer, Signer::Vault(VaultIssuer::default()));
         assert!(read.creates_trust && read.lifetime == LIFETIME);
     }
 
     #[test]
-    fn a_mistake_is_refused_with_its_field() {
+    fn invalid_spec_error_names_the_field() {
         for (name, config, said) in [
             ("vault", json!({"pki": {"mount": "pki/../sys"}}), "pki.mount"),
             ("vault", json!({"pki": {"mount": "pki?x=y"}}), "pki.mount"),

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_hosts_with_ports() {
+    fn address_parses_into_host_and_port() {
         for (address, want) in [
             ("logs.test:5000", Some(("logs.test", 5000))),
             ("10.0.0.1:1", Some(("10.0.0.1", 1))),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_say_where_a_collector_is() {
+    fn collector_url_parses_into_scheme_host_port_and_path() {
         let read = |url| Address::parse(url).map(|a| (a.is_https, a.host, a.port, a.path));
         for (url, want) in [
             (

@@ -305,7 +305,7 @@ mod tests {
     use crate::kind::mesh::INITIAL_LABELS;
 
     #[test]
-    fn each_line_is_valid_and_has_its_own_key() {
+    fn label_table_rows_are_valid_and_have_unique_keys() {
         let others = ["resource", "policy", "Pod", "Namespace", "Service", "ServiceImport", "Gateway"];
         for line in lines() {
             let key = Key::parse(line).expect(line);

@@ -23,7 +23,7 @@ fn canonical(kind: Kind, spec: Value) -> Value {
 }
 
 #[test]
-fn a_value_of_the_wrong_form_is_told_in_plain_words() {
+fn wrong_value_type_is_explained_in_plain_words() {
     let timeout = |conf: Value| json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
     let allow = |caller: Value| json!({"rules": [{"default": {"allow": caller}}]});
     let inbound = |inbound: Value| json!({"networking": {"address": "127.0.0.1", "inbound": [inbound]}});
@@ -116,7 +116,7 @@ fn a_value_of_the_wrong_form_is_told_in_plain_words() {
 }
 
 #[test]
-fn all_that_is_wrong_is_told_with_what_is_allowed_there() {
+fn all_violations_are_reported_with_the_allowed_values() {
     let spec = json!({
         "targetRef": {"kind": "Shelf"},
         "to": [
@@ -145,7 +145,7 @@ fn all_that_is_wrong_is_told_with_what_is_allowed_there() {
 }
 
 #[test]
-fn an_unknown_value_hides_its_neighbours_only_if_it_decides_their_meaning() {
+fn unknown_discriminator_alone_suppresses_sibling_errors() {
     let spec = json!({
         "match": {"type": "Other", "port": 0, "protocol": "kafka"},
         "endpoints": [{"address": "a.test", "port": "https"}],
@@ -168,7 +168,7 @@ fn an_unknown_value_hides_its_neighbours_only_if_it_decides_their_meaning() {
 
 /// A missing field must be reported even if its type, such as a duration, cannot be parsed from an empty string.
 #[test]
-fn whatever_is_missing_is_told_of_each_item() {
+fn missing_fields_are_reported_for_each_item() {
     let rate = json!({"default": {"local": {"http": {"requestRate": {}}}}});
     let fault = json!({"abort": {"httpStatus": 500}, "delay": {}});
     for (kind, spec, fields) in [
@@ -202,7 +202,7 @@ fn whatever_is_missing_is_told_of_each_item() {
 }
 
 #[test]
-fn there_is_an_end_to_what_is_told() {
+fn number_of_reported_violations_is_bounded() {
     let many = |item: Value| json!({"networking": {"address": "127.0.0.1", "inbound": vec![item; 1000]}});
     assert_eq!(told(Kind::Dataplane, many(json!({"port": "x"}))).len(), super::MAX_UNREAD);
     // A document that is not an object gets a single violation. It is not replaced by a default value and validated further.
@@ -216,7 +216,7 @@ fn there_is_an_end_to_what_is_told() {
 
 /// An unknown field must be rejected. Otherwise a typo could make a permission for one workload apply to all workloads.
 #[test]
-fn an_unknown_field_is_refused_at_any_depth_if_somebody_wrote_it() {
+fn unknown_field_at_any_depth_is_rejected_in_user_writes() {
     let rules = json!([{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}}]}}]);
     let permission = |target: Value| json!({"targetRef": target, "rules": rules});
     let service = json!({"kind": "MeshService", "labels": {"a": "b"}});
@@ -277,7 +277,7 @@ fn an_unknown_field_is_refused_at_any_depth_if_somebody_wrote_it() {
 }
 
 #[test]
-fn a_field_without_a_value_is_not_the_same_as_none() {
+fn null_field_is_not_treated_as_absent() {
     let target = json!({"kind": "Dataplane", "labels": null});
     let spec = json!({"targetRef": target, "rules": [{"default": {"allow": [{"sni": {"type": "Exact", "value": "a"}}]}}]});
     assert_eq!(fields(Kind::MeshTrafficPermission, spec.clone()), ["targetRef.labels"]);
@@ -316,7 +316,7 @@ fn fields_of_kuma_2_are_ignored_with_a_warning_unless_they_narrow_something() {
 
 /// The test uses the compiled .proto files as the reference for how protobuf parses each JSON form.
 #[test]
-fn protobuf_s_json_forms_are_taken() {
+fn protobuf_json_forms_are_accepted() {
     for (kind, written) in [
         (
             Kind::Dataplane,
@@ -347,7 +347,7 @@ fn protobuf_s_json_forms_are_taken() {
 
 /// If a zone accepted a Dataplane that it cannot encode, the Dataplane would never reach the global control plane.
 #[test]
-fn what_is_accepted_can_be_sent_to_a_peer() {
+fn accepted_dataplane_can_be_encoded_for_a_peer() {
     let spec = json!({"networking": {
         "address": "10.0.0.1", "admin": {"port": 9901},
         "inbound": [{"port": 80, "name": "http", "protocol": "http", "serviceProbe": {"interval": "1m30s", "timeout": "1.5s", "tcp": {}}}],
@@ -364,7 +364,7 @@ fn what_is_accepted_can_be_sent_to_a_peer() {
 }
 
 #[test]
-fn a_new_dataplane_passes_more_checks_than_a_stored_one() {
+fn new_dataplane_passes_more_checks_than_a_stored_one() {
     let dataplane = |more: Value| {
         let mut networking = json!({"address": "192.0.2.10", "inbound": [{"port": 8080, "name": "web"}]});
         for (key, value) in more.as_object().into_iter().flatten() {
@@ -433,7 +433,7 @@ fn a_new_dataplane_passes_more_checks_than_a_stored_one() {
 }
 
 #[test]
-fn a_route_needs_what_kuma_s_schema_requires() {
+fn route_requires_the_fields_of_kumas_schema() {
     let target = json!({"kind": "MeshService", "labels": {"a": "b"}});
     let matches = json!([{"path": {"type": "PathPrefix", "value": "/buy"}}]);
     for (to, field) in [
@@ -455,7 +455,7 @@ fn a_route_needs_what_kuma_s_schema_requires() {
 }
 
 #[test]
-fn an_empty_document_of_any_kind_is_read_without_a_word_of_the_program() {
+fn errors_for_empty_documents_contain_no_serde_jargon() {
     for kind in ALL {
         for spec in [json!({}), json!({"x": 1}), json!([1]), json!(null)] {
             let Err(found) = kind.written(&spec) else { continue };

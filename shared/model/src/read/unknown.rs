@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_name_is_told_or_all_of_them() {
+    fn unknown_field_error_suggests_nearest_name_or_lists_all() {
         const TARGET: &[&str] = &["kind", "labels", "sectionName", "proxyTypes"];
         for (name, near) in [
             ("label", "labels"),

@@ -29,7 +29,7 @@ fn pattern(len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn whoever_it_is_for_opens_it_and_nobody_else() {
+fn only_recipients_can_decrypt_the_file() {
     let (one, two, other) = (identity(), identity(), identity());
     for len in [0, 1, 65_535, 65_536, 65_537, 131_072, 200_000] {
         let file = sealed(&[one.recipient(), two.recipient()], &pattern(len));
@@ -45,7 +45,7 @@ fn whoever_it_is_for_opens_it_and_nobody_else() {
 }
 
 #[test]
-fn a_file_that_was_cut_anywhere_is_refused() {
+fn file_that_was_cut_anywhere_is_refused() {
     let one = identity();
     let file = sealed(&[one.recipient()], &pattern(150_000));
     let short: Vec<usize> = (0..400).collect();
@@ -73,7 +73,7 @@ fn a_file_that_was_cut_anywhere_is_refused() {
 }
 
 #[test]
-fn whole_parts_that_are_missing_are_missed() {
+fn missing_swapped_or_appended_chunks_are_detected() {
     let one = identity();
     let file = sealed(&[one.recipient()], &pattern(3 * 65_536));
     let part = 65_536 + 16;
@@ -96,7 +96,7 @@ fn whole_parts_that_are_missing_are_missed() {
 }
 
 #[test]
-fn what_is_no_key_is_refused_and_a_secret_is_not_shown() {
+fn invalid_keys_are_rejected_and_secrets_are_not_printed() {
     let one = identity();
     let recipient = one.recipient().to_string();
     assert!(recipient.starts_with("age1") && recipient.parse::<Recipient>().unwrap() == one.recipient());
@@ -125,7 +125,7 @@ fn what_is_no_key_is_refused_and_a_secret_is_not_shown() {
 }
 
 #[test]
-fn what_is_no_such_file_is_named() {
+fn non_age_file_gives_a_format_error() {
     let one = identity();
     for bad in [
         &b"hello\n"[..],
@@ -141,7 +141,7 @@ fn what_is_no_such_file_is_named() {
 
 proptest! {
     #[test]
-    fn every_changed_bit_is_noticed(len in 0usize..70_000, at in any::<prop::sample::Index>(), bit in 0u8..8) {
+    fn every_flipped_bit_fails_decryption(len in 0usize..70_000, at in any::<prop::sample::Index>(), bit in 0u8..8) {
         let one = identity();
         let mut file = sealed(&[one.recipient()], &pattern(len));
         let at = at.index(file.len());
@@ -152,7 +152,7 @@ proptest! {
 
 /// The test files were encrypted with version 0.11 of the crate `age`.
 #[test]
-fn files_of_another_program_are_opened() {
+fn files_encrypted_by_the_age_crate_decrypt() {
     let one = Identity::read_all(include_str!("tests/identity.txt")).unwrap();
     for (file, expected) in [
         (&include_bytes!("tests/short.age")[..], b"hello".to_vec()),

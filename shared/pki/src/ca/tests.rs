@@ -109,7 +109,7 @@ fn verify(svid: &Svid, ca_pem: &str, at: OffsetDateTime) -> Result<(), rustls::E
 }
 
 #[test]
-fn an_svid_of_every_kind_of_ca_is_accepted() {
+fn svid_of_every_kind_of_ca_is_accepted() {
     for key in [KeyType::EcP256, KeyType::EcP384, KeyType::Ed25519, KeyType::Rsa2048] {
         let ca = new_ca(key);
         let svid = ca.issue(&frontend(), DAY, now()).unwrap();
@@ -123,7 +123,7 @@ fn an_svid_of_every_kind_of_ca_is_accepted() {
 }
 
 #[test]
-fn an_svid_is_valid_in_its_time_and_for_its_ca_only() {
+fn svid_verifies_only_within_its_validity_and_against_its_ca() {
     let (ca, other) = (new_ca(KeyType::EcP256), new_ca(KeyType::EcP256));
     let svid = ca.issue(&frontend(), DAY, now()).unwrap();
     assert!(verify(&svid, other.cert_pem(), now()).is_err());
@@ -135,7 +135,7 @@ fn an_svid_is_valid_in_its_time_and_for_its_ca_only() {
 }
 
 #[test]
-fn a_leaf_holds_what_spiffe_wants_and_nothing_else() {
+fn leaf_has_exactly_the_fields_spiffe_requires() {
     let svid = new_ca(KeyType::EcP256).issue(&frontend(), DAY, now()).unwrap();
     let leaf = der(&svid.cert_chain_pem);
     let (_, leaf) = X509Certificate::from_der(&leaf).unwrap();
@@ -158,7 +158,7 @@ fn a_leaf_holds_what_spiffe_wants_and_nothing_else() {
 }
 
 #[test]
-fn a_generated_ca_names_its_domain() {
+fn generated_ca_names_its_domain() {
     let ca = new_ca(KeyType::EcP256);
     let certificate = der(ca.cert_pem());
     let (_, parsed) = X509Certificate::from_der(&certificate).unwrap();
@@ -190,7 +190,7 @@ fn cas_of_kuma_and_of_operators_are_loaded() {
 }
 
 #[test]
-fn a_ca_that_would_not_work_is_refused_when_loaded() {
+fn unusable_ca_is_rejected_on_load() {
     let material = |cert: &str, key: &str| match CertificateAuthority::load(cert, key) {
         Err(Error::Material { part, reason }) => (part, reason),
         other => panic!("expected a refusal, got {other:?}"),
@@ -219,14 +219,14 @@ fn a_ca_that_would_not_work_is_refused_when_loaded() {
 }
 
 #[test]
-fn a_ca_keeps_its_name_however_it_is_made_up() {
+fn ca_with_repeated_subject_attributes_issues_valid_svids() {
     let ca = CertificateAuthority::load(data!("two-ous.crt"), data!("p256.key")).unwrap();
     let svid = ca.issue(&frontend(), DAY, now()).unwrap();
     verify(&svid, data!("two-ous.crt"), now()).unwrap();
 }
 
 #[test]
-fn a_ca_below_others_is_served_with_them_and_trusted_by_their_root() {
+fn intermediate_ca_serves_its_chain_and_verifies_against_the_root() {
     let company = Company::new();
     let bundle = |pem: &str| Bundle::parse(pem).unwrap();
     let in_another_order = format!(
@@ -261,7 +261,7 @@ fn a_ca_below_others_is_served_with_them_and_trusted_by_their_root() {
 }
 
 #[test]
-fn impossible_requests_are_refused() {
+fn svid_with_invalid_id_or_validity_is_not_issued() {
     let ca = new_ca(KeyType::EcP256);
     assert!(matches!(ca.issue(&domain().id(), DAY, now()), Err(Error::NoPath { .. })));
     assert!(matches!(ca.issue(&frontend(), StdDuration::ZERO, now()), Err(Error::Validity(_))));
@@ -274,7 +274,7 @@ fn impossible_requests_are_refused() {
 }
 
 #[test]
-fn a_leaf_never_outlives_its_ca() {
+fn leaf_never_outlives_its_ca() {
     let ca = new_ca(KeyType::EcP256);
     let late = ca.not_after() - Duration::hours(1);
     assert_eq!(ca.issue(&frontend(), DAY, late).unwrap().not_after, ca.not_after());
@@ -293,7 +293,7 @@ fn two_svids_share_neither_key_nor_serial() {
 }
 
 #[test]
-fn keys_do_not_show() {
+fn debug_output_hides_private_keys() {
     let made = CertificateAuthority::generate(&domain(), now()).unwrap();
     let ca = CertificateAuthority::load(&made.cert_pem, &made.key_pem).unwrap();
     let shown = format!("{made:?} {ca:?} {:?}", ca.issue(&frontend(), DAY, now()).unwrap());
@@ -301,7 +301,7 @@ fn keys_do_not_show() {
 }
 
 #[test]
-fn renewal_is_at_two_thirds() {
+fn renewal_is_due_at_two_thirds_of_the_lifetime() {
     let (begin, end) = (now(), now() + Duration::hours(24));
     assert_eq!(renew_at(begin, end, 0.0), begin + Duration::hours(16));
     assert!(renew_at(begin, end, f64::NAN) == renew_at(begin, end, 0.0));
@@ -310,7 +310,7 @@ fn renewal_is_at_two_thirds() {
 
 proptest! {
     #[test]
-    fn renewal_is_within_the_life(life in 0_i64..1_000_000_000, jitter in -1.0..1.0_f64) {
+    fn renewal_time_stays_within_the_validity_period(life in 0_i64..1_000_000_000, jitter in -1.0..1.0_f64) {
         let (begin, end) = (now(), now() + Duration::seconds(life));
         let at = renew_at(begin, end, jitter);
         prop_assert!(begin <= at && at <= end);

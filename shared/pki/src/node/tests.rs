@@ -43,7 +43,7 @@ fn verify(cert_pem: &str, ca_pem: &str, at: OffsetDateTime) -> Result<(), rustls
 }
 
 #[test]
-fn a_node_is_a_client_and_a_server_under_its_uri_and_addresses() {
+fn node_certificate_works_as_client_and_server() {
     let (material, ca) = ca("demo");
     let node = ca
         .issue(
@@ -69,7 +69,7 @@ fn a_node_is_a_client_and_a_server_under_its_uri_and_addresses() {
 }
 
 #[test]
-fn another_cluster_of_the_same_name_is_another_cluster() {
+fn certificate_of_a_same_named_cluster_is_rejected() {
     let (mine, _) = ca("demo");
     let (_, theirs) = ca("demo");
     let foreign = theirs.issue(1, &addresses(&["localhost"]), NODE_LIFE, now()).unwrap();
@@ -77,7 +77,7 @@ fn another_cluster_of_the_same_name_is_another_cluster() {
 }
 
 #[test]
-fn a_node_never_outlives_its_ca() {
+fn node_certificate_never_outlives_its_ca() {
     let (_, ca) = ca("demo");
     let late = now() + CA_LIFE - Duration::days(10);
     let node = ca.issue(1, &addresses(&["localhost"]), NODE_LIFE, late).unwrap();
@@ -87,7 +87,7 @@ fn a_node_never_outlives_its_ca() {
 }
 
 #[test]
-fn what_makes_no_certificate_is_refused_with_its_reason() {
+fn invalid_certificate_request_is_rejected_with_a_reason() {
     let (material, ca) = ca("demo");
     let issue = |id, all: &[&str], life| ca.issue(id, &addresses(all), life, now()).unwrap_err();
     assert_eq!(issue(0, &["a"], NODE_LIFE), Error::NodeId);
@@ -126,7 +126,7 @@ fn what_makes_no_certificate_is_refused_with_its_reason() {
 }
 
 #[test]
-fn a_uri_has_one_spelling() {
+fn non_canonical_node_uris_are_rejected() {
     for bad in [
         "",
         "ursa://demo/node/",
@@ -147,7 +147,7 @@ fn a_uri_has_one_spelling() {
 
 proptest! {
     #[test]
-    fn parsing_never_panics_and_keeps_the_text(text in "(ursa://)?[a-z0-9/-]{0,20}(/node/)?[0-9]{0,21}") {
+    fn node_uri_parsing_never_panics_and_round_trips(text in "(ursa://)?[a-z0-9/-]{0,20}(/node/)?[0-9]{0,21}") {
         if let Ok(identity) = parse_node_uri(&text) {
             prop_assert_eq!(node_uri(&identity.cluster, identity.id), text);
         }

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_provider_signed_for_us_counts() {
+    fn only_tokens_signed_by_the_provider_for_us_verify() {
         let ((one, key), (_, other)) = (provider("a"), provider("a"));
         // A set may contain keys of unknown types.
         let keys = Keys::read(

@@ -255,7 +255,7 @@ mod tests {
     static KEY: LazyLock<SigningKey> = LazyLock::new(|| SigningKey::generate().unwrap());
 
     #[test]
-    fn names_and_serial_numbers() {
+    fn secret_names_map_to_token_family_and_key_serial() {
         let user = Family::user();
         assert_eq!(
             user.purpose("user-token-signing-key-12"),
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_secret_hides_no_good_one_and_is_named() {
+    fn invalid_key_secret_is_reported_and_hides_no_valid_one() {
         let family = Family::zone();
         let pem = KEY.private_pem();
         let secrets: Vec<(&str, &[u8])> = vec![
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_stored() {
+    fn invalid_signing_keys_and_revocation_lists_fail_validation() {
         let family = Family::dataplane("m");
         let key = "dataplane-token-signing-key-m-1";
         family.check(key, KEY.private_pem().as_bytes()).unwrap();
@@ -356,7 +356,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_names_and_contents_are_read(secrets in prop::collection::vec(("(user-token-signing-key(-[0-9]{0,25})?|user-token-revocations|[a-z-]{0,9})", prop::collection::vec(any::<u8>(), 0..64)), 0..8)) {
+        fn arbitrary_secret_names_and_contents_are_read_safely(secrets in prop::collection::vec(("(user-token-signing-key(-[0-9]{0,25})?|user-token-revocations|[a-z-]{0,9})", prop::collection::vec(any::<u8>(), 0..64)), 0..8)) {
             let family = Family::user();
             let list = || secrets.iter().map(|(name, content)| (name.as_str(), content));
             let known = family.read(list());

@@ -59,7 +59,7 @@ fn rs256() -> Value {
 }
 
 #[test]
-fn a_token_that_openssl_signed_in_kumas_form_is_accepted() {
+fn token_that_openssl_signed_in_kumas_form_is_accepted() {
     let token = data!("dataplane.jwt").trim();
     for key in [
         data!("rsa.key"),
@@ -83,7 +83,7 @@ fn a_token_that_openssl_signed_in_kumas_form_is_accepted() {
 }
 
 #[test]
-fn each_kind_makes_the_round_trip() {
+fn each_token_kind_round_trips() {
     fn round_trip<C: Claims + Clone + PartialEq + fmt::Debug>(claims: &C) {
         let issued = issue(&KEY, "1", claims, HOUR, now()).unwrap();
         let validated = validate::<C>(&issued.token, &keys(), &Revocations::new(), now()).unwrap();
@@ -103,7 +103,7 @@ fn each_kind_makes_the_round_trip() {
 }
 
 #[test]
-fn a_token_is_written_as_kuma_writes_it() {
+fn token_is_written_as_kuma_writes_it() {
     let issued = issue(&KEY, "7", &frontend(), HOUR, now()).unwrap();
     let mut parts = issued.token.split('.').map(|part| URL_SAFE_NO_PAD.decode(part).unwrap());
     let header: Value = serde_json::from_slice(&parts.next().unwrap()).unwrap();
@@ -119,7 +119,7 @@ fn a_token_is_written_as_kuma_writes_it() {
 }
 
 #[test]
-fn names_of_claims_are_read_in_any_case_but_once() {
+fn claim_names_are_case_insensitive_and_must_be_unique() {
     let lower = payload(json!({"name": "frontend-1", "MESH": "default", "workLoad": "frontend"}));
     let claims: DataplaneClaims = check(&signed(&rs256(), &lower)).unwrap();
     assert_eq!(
@@ -157,7 +157,7 @@ fn no_algorithm_but_rs256_is_accepted() {
 }
 
 #[test]
-fn a_changed_token_is_refused() {
+fn changed_token_is_refused() {
     let good = issue(&KEY, "1", &frontend(), HOUR, now()).unwrap().token;
     let parts: Vec<&str> = good.split('.').collect();
     let other = URL_SAFE_NO_PAD.encode(payload(json!({"Name": "backend-1"})));
@@ -175,7 +175,7 @@ fn a_changed_token_is_refused() {
 }
 
 #[test]
-fn the_key_must_be_named_and_known() {
+fn token_must_name_a_known_key_id() {
     let unknown = issue(&KEY, "2", &frontend(), HOUR, now()).unwrap().token;
     assert_eq!(check::<DataplaneClaims>(&unknown), Err(Error::UnknownKey("2".into())));
     let body = payload(json!({"Name": "x"}));
@@ -198,7 +198,7 @@ fn the_key_must_be_named_and_known() {
 }
 
 #[test]
-fn time_is_the_callers() {
+fn expiry_is_checked_against_the_given_time() {
     let issued = issue(&KEY, "1", &frontend(), HOUR, now()).unwrap();
     let at = |seconds: i64| {
         let when = now() + Duration::seconds(seconds);
@@ -236,7 +236,7 @@ fn time_is_the_callers() {
 }
 
 #[test]
-fn a_client_sees_what_is_wrong_without_the_key() {
+fn expiry_and_kind_are_checked_without_the_key() {
     let user = UserClaims {
         name: "mesh-system:admin".into(),
         groups: vec![],
@@ -252,7 +252,7 @@ fn a_client_sees_what_is_wrong_without_the_key() {
 }
 
 #[test]
-fn keys_are_read_again_only_for_another_version() {
+fn verifier_reloads_keys_only_when_their_version_changes() {
     let issued = issue(&KEY, "1", &frontend(), HOUR, now()).unwrap();
     let verifiers = Verifiers::<DataplaneClaims>::default();
     let check = |history, revisions: &[u64], revoked: &str, now| {
@@ -277,7 +277,7 @@ fn keys_are_read_again_only_for_another_version() {
 }
 
 #[test]
-fn a_revoked_token_is_refused() {
+fn revoked_token_is_refused() {
     let issued = issue(&KEY, "1", &frontend(), HOUR, now()).unwrap();
     let mut revoked = Revocations::parse(&format!("x,{} ,y\n", issued.jti));
     let result = validate::<DataplaneClaims>(&issued.token, &keys(), &revoked, now());
@@ -295,7 +295,7 @@ fn a_revoked_token_is_refused() {
 }
 
 #[test]
-fn a_token_of_one_kind_is_not_one_of_another() {
+fn token_of_the_wrong_kind_is_rejected() {
     let dataplane = issue(&KEY, "1", &frontend(), HOUR, now()).unwrap().token;
     let zone = issue(
         &KEY,
@@ -363,7 +363,7 @@ fn malformed_and_oversized_tokens_are_refused() {
 }
 
 #[test]
-fn keys_are_read_in_every_form_and_written_in_kumas() {
+fn keys_parse_from_any_format_and_serialize_like_kumas() {
     let wanted = KEY.verifying_key();
     let raw = pem::parse(data!("rsa.key")).unwrap().into_contents();
     for key in [data!("rsa.key").as_bytes(), data!("rsa.pkcs8.pem").as_bytes(), &raw] {
@@ -381,7 +381,7 @@ fn keys_are_read_in_every_form_and_written_in_kumas() {
 }
 
 #[test]
-fn what_is_no_key_is_refused() {
+fn invalid_signing_keys_are_rejected() {
     let both = format!("{}{}", data!("rsa.key"), data!("rsa.pkcs8.pem"));
     for wrong in [
         "",
@@ -402,7 +402,7 @@ fn what_is_no_key_is_refused() {
 
 proptest! {
     #[test]
-    fn no_text_panics(text in "[A-Za-z0-9_.=-]{0,200}", header in "\\PC{0,60}", body in "\\PC{0,60}") {
+    fn arbitrary_token_text_never_panics(text in "[A-Za-z0-9_.=-]{0,200}", header in "\\PC{0,60}", body in "\\PC{0,60}") {
         let _ = check::<UserClaims>(&text);
         let crafted = [header, body].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
         let crafted = format!("{crafted}.x");

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tokens_of_pods_that_are_gone_leave_the_cache() {
+    fn tokens_of_pods_that_are_gone_leave_the_cache() {
         let mut accepted = Accepted::default();
         for pod in 0..=u8::MAX {
             let now = OffsetDateTime::UNIX_EPOCH + Duration::minutes(pod.into());

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_given_comes_from_the_configuration() {
+    fn omitted_address_and_ca_come_from_the_config() {
         let reached = ["0.0.0.0:5682", "[::]:1", "10.0.0.1:1"].map(|address| reachable(address.parse().unwrap()));
         assert_eq!(reached, ["127.0.0.1:5682", "127.0.0.1:1", "10.0.0.1:1"]);
         let mut node = crate::commands::NodeSettings {

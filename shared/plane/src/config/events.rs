@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zero_switches_off() {
+    fn zero_disables_an_event_retention_limit() {
         let events = |max_age, max_bytes| Events {
             max_age: Duration::from_secs(max_age),
             max_bytes,

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_provider_lacks_is_named() {
+    fn invalid_oidc_settings_are_reported_by_field() {
         let found = |oidc| {
             let login = Login {
                 oidc: Some(oidc),

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_what_does() {
+    fn invalid_timings_are_rejected_with_a_suggested_value() {
         let default = Cluster::default();
         let mut none = Problems::new();
         check(&default, &mut none);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn they_reach_the_store_with_what_depends_on_them() {
+    fn timings_and_derived_timeouts_reach_the_store_config() {
         let of = |cluster: &Cluster| {
             let mut store = StoreConfig::new("/nowhere", 1);
             apply(cluster, &mut store);

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subject_has_the_name_that_the_global_knows() {
+    fn forwarded_event_subject_gets_its_name_at_the_global() {
         let put = |kind, name: &str, of: &[(&str, &str)]| {
             Op::Put(Put {
                 key: ResourceKey::new(kind, "default", name).unwrap(),

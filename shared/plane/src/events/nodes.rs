@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_joined_and_left() {
+    fn membership_changes_emit_added_and_removed_events() {
         let reports = compare(&BTreeSet::from([1, 2]), &BTreeSet::from([2, 3]));
         let told: Vec<(&str, &str)> = reports.iter().map(|r| (r.reason.name(), r.subject.name.as_str())).collect();
         assert_eq!(told, [("MemberAdded", "3"), ("MemberRemoved", "1")]);

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_revision_did() {
+    fn revision_emits_created_changed_and_removed_events() {
         let timeout = |name: &str, n: u32| Some(resource(Kind::MeshTimeout, name, json!({ "n": n })));
         let mut relabelled = timeout("b", 1);
         relabelled
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_of_one_kind_is_one_event_and_hides_no_other() {
+    fn burst_of_changes_of_one_kind_is_merged_into_one_event() {
         let at = |n: usize, step: u64, reason, kind| Report {
             at: Timestamp(n as u64 * step),
             ..Report::new(reason, Subject::named(kind, "default", &format!("r{n}")), "").at_revision(n as u64)
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_says_why_it_issues_nothing() {
+    fn failing_identity_emits_an_event_with_the_reason() {
         let identity = |ready: &str, message: &str| {
             let mut identity = resource(Kind::MeshIdentity, "identity", json!({}));
             identity.status = Some(json!({"conditions": [{"type": "Ready", "status": ready, "reason": "x", "message": message}]}).into());

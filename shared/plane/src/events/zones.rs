@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_and_proxies_come_go_and_refuse() {
+    fn zones_and_proxies_emit_connect_disconnect_and_rejection_events() {
         let observed = Observed::default();
         let subscription = |id: &str, ended: bool, status: Value| {
             let end = ended.then_some("2026-01-01T00:00:00Z");
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_kuma_zone_needs_is_said_when_it_comes() {
+    fn kuma_zone_online_event_mentions_mesh_tls() {
         let said = |progress: Value| {
             let observed = Observed::default();
             let none = observed.view();
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_that_ended() {
+    fn expired_certificates_emit_events() {
         let observed = Observed::default();
         let proxy = |name: &str, end: &str, connected: bool| {
             let ended = (!connected).then_some("2026-01-01T00:00:00Z");

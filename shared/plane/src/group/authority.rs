@@ -46,7 +46,7 @@ mod tests {
     use ursa_sync::claims::StreamKind;
 
     #[test]
-    fn the_newest_stream_decides() {
+    fn newest_stream_holds_the_zone_claim() {
         let (one, two) = (Claims::new("1"), Claims::new("2"));
         let (first, second) = (ByClaims::new(one.clone()), ByClaims::new(two.clone()));
         let east: ZoneName = "east".parse().unwrap();

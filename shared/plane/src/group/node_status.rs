@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nodes_word_survives_the_wire() {
+    fn node_status_round_trips_through_protobuf() {
         for role in [Role::Leader, Role::Follower, Role::Candidate, Role::Learner, Role::Stopped] {
             let status = NodeStatus {
                 role: Some(role),

@@ -148,7 +148,7 @@ async fn three() -> (Vec<TestNode>, Addresses) {
 }
 
 #[tokio::test]
-async fn what_one_node_observes_is_at_all_and_moves_with_the_zone() {
+async fn observed_state_reaches_all_nodes_and_follows_the_zone() {
     let (nodes, _) = three().await;
     let first = nodes[0].connect("east", 1);
     nodes[0].put("east", "a", 1);
@@ -179,7 +179,7 @@ async fn what_one_node_observes_is_at_all_and_moves_with_the_zone() {
 }
 
 #[tokio::test]
-async fn every_node_says_how_it_is() {
+async fn every_node_sends_its_status_to_its_peers() {
     let (nodes, _) = three().await;
     for node in &nodes {
         let told = || {
@@ -192,7 +192,7 @@ async fn every_node_says_how_it_is() {
 }
 
 #[tokio::test]
-async fn other_periods_are_noticed() {
+async fn peer_with_different_timings_is_reported() {
     let mut addresses = Addresses::new();
     let one = start(1, "a", &mut addresses).await;
     let two = start_with(
@@ -217,7 +217,7 @@ async fn other_periods_are_noticed() {
 }
 
 #[tokio::test]
-async fn a_dead_node_leaves_its_copies_and_comes_back_with_nothing() {
+async fn dead_nodes_observed_state_stays_at_peers_and_it_restarts_empty() {
     let (mut nodes, mut addresses) = three().await;
     let held = nodes[0].connect("east", 1);
     // After node 1 is killed, the other nodes show its last state, marked with the time when they received that state.
@@ -263,7 +263,7 @@ async fn cut_between_one_and_two() -> [TestNode; 3] {
 }
 
 #[tokio::test]
-async fn a_node_that_is_cut_off_is_heard_through_another_one() {
+async fn partitioned_nodes_updates_are_relayed_by_a_third() {
     for dies in [2, 3] {
         let [one, two, three] = cut_between_one_and_two().await;
         let held = two.connect("east", 1);
@@ -291,7 +291,7 @@ async fn a_node_that_is_cut_off_is_heard_through_another_one() {
 }
 
 #[tokio::test]
-async fn what_was_observed_goes_with_the_zone() {
+async fn deleting_a_zone_drops_its_observed_state_everywhere() {
     let (nodes, _) = three().await;
     let _held = nodes[0].connect("east", 1);
     nodes[0].put("east", "a", 1);
@@ -331,7 +331,7 @@ async fn what_was_observed_goes_with_the_zone() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_history_is_not_heard() {
+async fn node_with_another_history_id_is_rejected() {
     let mut addresses = Addresses::new();
     let (one, two) = (start(1, "a", &mut addresses).await, start(2, "a", &mut addresses).await);
     addresses.insert((3, 1), addresses[&(2, 1)].clone());
@@ -369,7 +369,7 @@ async fn restarted(dir: &std::path::Path, store: &Store, life: &str) -> (TestNod
 }
 
 #[tokio::test]
-async fn what_was_observed_is_read_again() {
+async fn observed_state_is_restored_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let store = a_store(dir.path()).await;
     let mut addresses = Addresses::new();
@@ -403,7 +403,7 @@ async fn what_was_observed_is_read_again() {
 }
 
 #[tokio::test]
-async fn files_of_an_earlier_version_are_taken_over_once() {
+async fn files_of_an_earlier_version_are_imported_once() {
     let dir = tempfile::tempdir().unwrap();
     let store = a_store(dir.path()).await;
     let one = start(1, "a", &mut Addresses::new()).await;

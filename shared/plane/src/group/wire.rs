@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn updates_survive_the_wire_in_pieces() {
+    fn updates_round_trip_in_chunks() {
         let many: Vec<_> = (0..10).map(|n| dataplane("east", &format!("dp-{n}"), 200_000)).collect();
         let updates = [
             Update::Full {
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_only_kinds_that_it_knows() {
+    fn node_gets_only_kinds_that_it_knows() {
         let mut workload = dataplane("east", "w", 1).as_ref().clone();
         workload.key = ResourceKey::new(Kind::Workload, "default", "w").unwrap();
         let update = Update::Delta {
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn malformed_frames_are_rejected() {
         let full = |resources| Update::Full {
             zone: "east".into(),
             at: some_at(1),

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_takes_nothing_on_the_word_of_an_unreadable_record() {
+    fn restore_trusts_no_unreadable_rollout_record() {
         let text = r#"{"mesh":"m","name":"r","changes":[["MeshTimeout","t"]]}"#;
         assert_eq!(
             serde_json::to_string(&serde_json::from_str::<RolloutRecord>(text).unwrap()).unwrap(),

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_means_one_service_whatever_its_age() {
+    fn guard_reference_must_resolve_to_exactly_one_service() {
         let name = || json!({"kuma.io/display-name": "opa"});
         let (security, apps) = (("east", "security"), ("east", "apps"));
         assert_eq!(resolved(&[security], name(), ""), Ok("east/security".into()));

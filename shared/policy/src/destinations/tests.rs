@@ -16,7 +16,7 @@ fn resolved(v: Value) -> Option<String> {
 }
 
 #[test]
-fn labels_select_and_the_oldest_wins() {
+fn label_selector_resolves_to_the_oldest_matching_service() {
     let west = Some("kri_msvc_default_west__backend_http".to_owned());
     let east = Some("kri_msvc_default_east__backend_http".to_owned());
     for (labels, want) in [
@@ -42,7 +42,7 @@ fn labels_select_and_the_oldest_wins() {
 }
 
 #[test]
-fn equal_ages_are_ordered_by_name() {
+fn services_of_equal_age_are_ordered_by_name() {
     let ports = json!([{"port": 80}]);
     let twins = Destinations::new([service("b", "z", 5, ports.clone()), service("a", "z", 5, ports)], []);
     let found = resolve_backend(
@@ -55,7 +55,7 @@ fn equal_ages_are_ordered_by_name() {
 }
 
 #[test]
-fn the_port_is_named_numbered_or_the_only_one() {
+fn port_resolves_by_name_by_number_or_as_the_only_one() {
     let of = |rest: Value| {
         let mut v = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "west"}});
         v.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
@@ -73,7 +73,7 @@ fn the_port_is_named_numbered_or_the_only_one() {
 }
 
 #[test]
-fn the_oldest_is_not_passed_over_when_it_lacks_the_port() {
+fn oldest_service_wins_even_if_it_lacks_the_port() {
     let services = Destinations::new(
         [
             service("a", "old", 1, json!([{"port": 1}])),
@@ -87,7 +87,7 @@ fn the_oldest_is_not_passed_over_when_it_lacks_the_port() {
 }
 
 #[test]
-fn a_name_alone_means_one_s_own_namespace() {
+fn name_without_namespace_resolves_in_the_own_namespace() {
     let of = |ns: &'static str| [("kuma.io/display-name", "a"), ("k8s.kuma.io/namespace", ns)];
     let services = Destinations::new(
         [
@@ -112,7 +112,7 @@ fn a_name_alone_means_one_s_own_namespace() {
 }
 
 #[test]
-fn outbounds_of_a_dataplane() {
+fn dataplane_outbounds_resolve_to_service_ports() {
     let services = destinations();
     let of = |v: Value| {
         let outbound: OutboundRef = serde_json::from_value(v).unwrap();
@@ -155,7 +155,7 @@ fn outbounds_of_a_dataplane() {
 }
 
 #[test]
-fn what_a_proxy_may_call() {
+fn reachable_services_follow_outbounds_and_reachable_backends() {
     let services = destinations();
     let of = |networking: Value| -> Vec<String> {
         let proxy = dataplane(&[], networking);
@@ -188,7 +188,7 @@ fn what_a_proxy_may_call() {
 }
 
 #[test]
-fn lookup_by_kri() {
+fn services_and_ports_are_found_by_kri() {
     let services = destinations();
     assert_eq!(
         services.get(&kri("kri_msvc_default_east__backend_http")).unwrap().resource().name(),
@@ -205,7 +205,7 @@ fn lookup_by_kri() {
 }
 
 #[test]
-fn services_of_several_zones_as_one() {
+fn multi_zone_service_resolves_to_its_members() {
     let ports = json!([{"name": "web", "port": 8080, "appProtocol": "http"}]);
     let spec = json!({"selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "backend"}}}, "ports": ports});
     let multi = Parsed::parse(Arc::new(resource(Kind::MeshMultiZoneService, "backend", &[], spec))).unwrap();
@@ -225,7 +225,7 @@ fn services_of_several_zones_as_one() {
 }
 
 #[test]
-fn an_external_service_is_called_at_its_one_port() {
+fn external_service_is_called_at_its_one_port() {
     let spec = json!({"match": {"port": 443, "protocol": "http"}});
     let external = Parsed::parse(Arc::new(resource(Kind::MeshExternalService, "api", &[], spec))).unwrap();
     let all = destinations().with_external([Arc::new(external)]);
@@ -248,7 +248,7 @@ fn multi_zone(name: &str, labels: &[(&str, &str)], wanted: Labels) -> Arc<Parsed
 }
 
 #[test]
-fn a_reference_in_a_namespace_finds_a_service_of_the_whole_mesh() {
+fn namespaced_reference_finds_a_mesh_wide_service() {
     let wanted = Labels::from([(labels::DISPLAY_NAME.into(), "web".into())]);
     let all = Destinations::new(
         [service("web", "west", 1, json!([{"port": 80}]))],
@@ -263,7 +263,7 @@ fn a_reference_in_a_namespace_finds_a_service_of_the_whole_mesh() {
 }
 
 #[test]
-fn a_service_of_this_zone_fails_over_to_those_that_have_joined_it() {
+fn local_service_fails_over_to_its_multi_zone_members() {
     use ursa_model::service_labels::{MULTI_ZONE, MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE};
     let web = |zone: &str, namespace: &str, protocol: &str| {
         let origin = if zone == "east" { "zone" } else { "global" };

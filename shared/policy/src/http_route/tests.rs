@@ -64,7 +64,7 @@ fn without_policy_an_http_port_has_one_route_to_itself_and_a_tcp_port_none() {
 }
 
 #[test]
-fn a_request_without_backend_is_answered_with_the_reason() {
+fn request_without_backend_is_answered_with_the_reason() {
     let unmatched = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "404", UNRESOLVED: NO_MATCHING_RULE}});
     for (backends, status) in [
         (json!([backend("west", 8080, 0), backend("east", 8080, 0)]), 503),
@@ -78,7 +78,7 @@ fn a_request_without_backend_is_answered_with_the_reason() {
 }
 
 #[test]
-fn the_demo_s_canary() {
+fn demo_canary_policy_gives_the_expected_routes() {
     let root = json!([path("PathPrefix", "/")]);
     let header =
         json!([{"path": {"type": "PathPrefix", "value": "/"}, "headers": [{"type": "Exact", "name": "x-canary", "value": "yes"}]}]);
@@ -98,7 +98,7 @@ fn the_demo_s_canary() {
 }
 
 #[test]
-fn order_of_routes() {
+fn routes_are_sorted_by_match_precedence() {
     let header = json!([{"name": "a", "value": "b"}]);
     let two_headers = json!([{"name": "a", "value": "b"}, {"name": "c", "value": "d"}]);
     let param = json!([{"type": "Exact", "name": "a", "value": "b"}]);
@@ -158,7 +158,7 @@ fn equal_routes_keep_the_order_of_rules_and_exact_paths_are_equal() {
 }
 
 #[test]
-fn an_empty_match_is_for_all_requests_and_yet_not_the_catch_all() {
+fn empty_match_takes_all_requests_before_the_default_route() {
     let all = routes(json!([rule(json!([{}]), json!({"backendRefs": [backend("east", 8080, 1)]}))]));
     assert_eq!(shown(&all), [path("PathPrefix", "/"), path("PathPrefix", "/")]);
     // The default catch-all route comes last. It never gets a request here, because the empty match before it takes all of them.
@@ -166,7 +166,7 @@ fn an_empty_match_is_for_all_requests_and_yet_not_the_catch_all() {
 }
 
 #[test]
-fn backends_that_cannot_be_used() {
+fn unresolved_backends_fail_their_share_of_requests() {
     let all_of = |refs: Value| routes(json!([rule(json!([path("PathPrefix", "/")]), json!({"backendRefs": refs}))])).remove(0);
     let nobody = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "nobody"}, "weight": 3});
     let mzms = json!({"kind": "MeshMultiZoneService", "labels": {"a": "b"}, "port": 80, "weight": 4});
@@ -207,7 +207,7 @@ fn backends_that_cannot_be_used() {
 }
 
 #[test]
-fn mirrors_are_resolved_by_filter() {
+fn mirror_backends_are_resolved_per_filter() {
     let mirror = |b: Value| json!({"type": "RequestMirror", "requestMirror": {"backendRef": b}});
     let headers = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": ["a"]}});
     let nobody = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "nobody"}});
@@ -240,7 +240,7 @@ fn tcp_port_is_routed_only_if_a_rule_names_backends() {
 }
 
 #[test]
-fn a_route_is_named_after_the_most_important_policy_with_its_matches_and_the_to_item() {
+fn route_is_named_after_its_highest_precedence_policy() {
     let a = json!([path("Exact", "/a")]);
     let b = json!([path("Exact", "/b")]);
     let low = to(
@@ -274,7 +274,7 @@ fn a_route_is_named_after_the_most_important_policy_with_its_matches_and_the_to_
 }
 
 #[test]
-fn rules_for_a_port_stand_before_rules_for_the_service_and_contain_them() {
+fn port_rules_precede_and_inherit_service_rules() {
     let a = json!([path("Exact", "/a")]);
     let b = json!([path("Exact", "/b")]);
     let mut port = to(

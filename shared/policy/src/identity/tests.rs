@@ -11,7 +11,7 @@ fn selects(labels: Value) -> Value {
 }
 
 #[test]
-fn the_most_specific_identity_comes_first() {
+fn most_specific_identity_comes_first() {
     let all = [
         identity("all", &[], selects(json!({}))),
         identity("b", &[], selects(json!({"kuma.io/workload": "frontend"}))),
@@ -24,7 +24,7 @@ fn the_most_specific_identity_comes_first() {
 }
 
 #[test]
-fn ids_by_default_and_by_template() {
+fn spiffe_id_comes_from_the_default_or_a_template() {
     let id = |of: &[(&str, &str)], spec: Value| spiffe_id(&identity("i", of, spec), "east", &frontend());
     assert_eq!(
         id(&[], json!({})).as_deref(),
@@ -44,7 +44,7 @@ fn ids_by_default_and_by_template() {
 
 /// Every template variable that validation accepts must get a value when the SPIFFE ID is rendered.
 #[test]
-fn all_variables_that_may_be_written_have_a_value() {
+fn every_valid_template_variable_has_a_value() {
     let all = |names: &[&str]| names.iter().map(|name| format!("{{{{ .{name} }}}}")).collect::<String>();
     let templates = json!({"spiffeID": {"trustDomain": all(&DOMAIN_VARIABLES), "path": all(&PATH_VARIABLES)}});
     let id = spiffe_id(&identity("i", &[], templates), "east", &frontend()).unwrap();

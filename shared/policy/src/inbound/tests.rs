@@ -71,7 +71,7 @@ fn rules_are_expanded_per_match_and_sorted() {
 }
 
 #[test]
-fn the_rules_for_all_traffic_are_merged_in_order() {
+fn rules_for_all_traffic_are_merged_in_order() {
     let limits = |v: Value| json!({"rules": [{"default": {"connectionLimits": v}}]});
     let mut on_http = limits(json!({"maxRetries": 9}));
     on_http["targetRef"] = json!({"kind": "Dataplane", "sectionName": "http"});
@@ -90,7 +90,7 @@ fn the_rules_for_all_traffic_are_merged_in_order() {
 }
 
 #[test]
-fn what_kuma_2_says_by_from_is_about_all_inbound_traffic() {
+fn kuma_2_from_applies_to_all_inbound_traffic() {
     let mesh = json!({"kind": "Mesh"});
     let limits = |n: u32| json!({"connectionLimits": {"maxConnections": n}});
     let policies = policies(
@@ -105,7 +105,7 @@ fn what_kuma_2_says_by_from_is_about_all_inbound_traffic() {
 }
 
 #[test]
-fn a_caller_gets_what_holds_for_it_the_most_specific_last() {
+fn caller_gets_matching_rules_merged_most_specific_last() {
     let idle = |matches: Value, idle: &str| json!({"matches": matches, "default": {"http": {"streamIdleTimeout": idle}}});
     let with_sni = json!({"spiffeID": {"type": "Exact", "value": "spiffe://a/ns/x"}, "sni": {"type": "Exact", "value": "s"}});
     let rules = json!({"rules": [
@@ -144,7 +144,7 @@ fn equally_specific_rules_follow_the_order_of_policies() {
 }
 
 #[test]
-fn an_sni_without_caller_is_asked_for_alone() {
+fn sni_only_rule_is_looked_up_without_catch_all_rules() {
     let named = rule(json!([{"sni": {"type": "Exact", "value": "a"}}]), "1s");
     let all = rule(json!([]), "2s");
     let rules = of(&policies(Kind::MeshTimeout, [("t", json!({"rules": [named, all]}))]), "http");
@@ -153,7 +153,7 @@ fn an_sni_without_caller_is_asked_for_alone() {
 }
 
 #[test]
-fn where_all_ask_for_one_sni_its_rules_go_before_those_for_all() {
+fn fixed_sni_rules_override_catch_all_rules() {
     let sni = |value: &str| json!({"sni": {"type": "Exact", "value": value}});
     let exact = caller("Exact", "spiffe://a/b");
     let spec = json!({"rules": [rule(json!([sni("s")]), "1s"), rule(json!([]), "2s"), rule(json!([sni("other")]), "3s"), rule(json!([exact]), "4s")]});
@@ -166,7 +166,7 @@ fn where_all_ask_for_one_sni_its_rules_go_before_those_for_all() {
 }
 
 #[test]
-fn it_is_known_whose_say_counts() {
+fn each_merged_field_is_traced_to_its_source_policy() {
     let idle = json!({"http": {"streamIdleTimeout": "2s"}});
     let high = json!({"targetRef": {"kind": "Dataplane"}, "rules": [{"default": idle}]});
     let low = json!({"rules": [rule(json!([]), "3s"), rule(json!([caller("Prefix", "spiffe://a")]), "4s")]});

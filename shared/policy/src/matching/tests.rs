@@ -64,7 +64,7 @@ fn proxies_without_inbounds_get_outbound_policies() {
 
 /// A mesh created by Kuma 2.14.3 has a MeshTimeout with a stream idle timeout of 5 s, which must apply only to gateways.
 #[test]
-fn kuma_2_policies_for_gateways_are_not_about_sidecars() {
+fn kuma_2_gateway_policies_do_not_apply_to_sidecars() {
     let is_about = |types: Value, networking: Value| {
         let mut spec = to_all(json!({"connectionTimeout": "1s"}));
         spec["targetRef"] = json!({"kind": "Mesh", "proxyTypes": types});
@@ -80,7 +80,7 @@ fn kuma_2_policies_for_gateways_are_not_about_sidecars() {
 }
 
 #[test]
-fn what_is_said_of_a_proxy_as_a_whole_is_merged_and_its_lists_are_joined() {
+fn proxy_wide_policies_are_merged_and_lists_appended() {
     let conf = |mode: &str, ip: &str| json!({"passthroughMode": mode, "appendMatch": [{"type": "IP", "value": ip, "protocol": "tcp"}]});
     let of_mesh = json!({"default": conf("All", "192.0.2.1")});
     let of_frontend =
@@ -99,7 +99,7 @@ fn what_is_said_of_a_proxy_as_a_whole_is_merged_and_its_lists_are_joined() {
 }
 
 #[test]
-fn a_target_that_may_not_stand_there_is_a_warning() {
+fn unsupported_target_ref_kind_gives_a_warning() {
     let spec = json!({"targetRef": {"kind": "MeshHTTPRoute", "labels": {"a": "b"}}, "to": []});
     let got = matched(&policies(Kind::MeshRetry, [("odd", spec)]));
     assert_eq!(got.warnings, ["MeshRetry/default/odd: unsupported targetRef kind 'MeshHTTPRoute'"]);
@@ -107,7 +107,7 @@ fn a_target_that_may_not_stand_there_is_a_warning() {
 }
 
 #[test]
-fn the_defaults_of_a_new_mesh_are_about_every_proxy() {
+fn default_policies_apply_to_every_proxy() {
     let made = crate::defaults::initial_policies(MESH, &[]);
     let got = matched(&made.into_iter().map(|(kind, name, spec)| one(kind, &name, &[], spec)).collect());
     for kind in [Kind::MeshTimeout, Kind::MeshRetry, Kind::MeshCircuitBreaker] {
@@ -214,12 +214,12 @@ fn is_about(policy: &Arc<Policy>) -> bool {
 
 proptest! {
     #[test]
-    fn the_order_of_listing_does_not_matter((listed, shuffled) in mesh().prop_flat_map(|m| (Just(m.clone()), Just(m).prop_shuffle()))) {
+    fn order_of_listing_does_not_matter((listed, shuffled) in mesh().prop_flat_map(|m| (Just(m.clone()), Just(m).prop_shuffle()))) {
         prop_assert_eq!(matched(&together(&listed)), matched(&together(&shuffled)));
     }
 
     #[test]
-    fn a_policy_that_selects_nothing_changes_nothing(all in mesh()) {
+    fn policy_that_selects_nothing_changes_nothing(all in mesh()) {
         let about = all.iter().filter(|p| is_about(p)).cloned().collect();
         prop_assert_eq!(matched(&together(&all)), matched(&about));
     }
@@ -231,7 +231,7 @@ proptest! {
     }
 
     #[test]
-    fn a_rule_s_conf_is_the_merge_of_its_origins(all in mesh()) {
+    fn rule_conf_is_the_merge_of_its_origins(all in mesh()) {
         let all: Vec<_> = all.into_iter().filter(|p| p.kind() == Kind::MeshTimeout).collect();
         for (_, rule) in matched(&together(&all)).outbound[&Kind::MeshTimeout].iter() {
             // Two policies may have the same display name, and so the same KRI. The origin then does not identify the policy.

@@ -14,7 +14,7 @@ fn merged(docs: &[Value]) -> Value {
 }
 
 #[test]
-fn rfc_7396_appendix_a() {
+fn merge_matches_the_examples_of_rfc_7396() {
     for (target, patch, want) in [
         (json!({"a": "b"}), json!({"a": "c"}), json!({"a": "c"})),
         (json!({"a": "b"}), json!({"b": "c"}), json!({"a": "b", "b": "c"})),
@@ -55,7 +55,7 @@ fn merge(confs: &[&Value]) -> Option<Value> {
 }
 
 #[test]
-fn an_absent_field_is_left_alone_and_a_zero_is_not_absent() {
+fn absent_field_is_left_alone_and_a_zero_is_not_absent() {
     let low = json!({"connectionTimeout": "10s", "idleTimeout": "1h", "http": {"requestTimeout": "5s", "maxStreamDuration": "1s"}});
     let high = json!({"idleTimeout": "0s", "http": {"requestTimeout": "0s"}});
     let want = json!({"connectionTimeout": "10s", "idleTimeout": "0s", "http": {"requestTimeout": "0s", "maxStreamDuration": "1s"}});
@@ -65,7 +65,7 @@ fn an_absent_field_is_left_alone_and_a_zero_is_not_absent() {
 }
 
 #[test]
-fn other_lists_replace_and_an_empty_list_too() {
+fn other_lists_are_replaced_even_by_an_empty_list() {
     let low = json!({"http": {"retryOn": ["5xx", "Reset"], "numRetries": 3}});
     let high = json!({"http": {"retryOn": []}});
     assert_eq!(merge(&[&low, &high]), Some(json!({"http": {"retryOn": [], "numRetries": 3}})));
@@ -161,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn an_empty_conf_changes_nothing_and_twice_is_once(a in conf()) {
+    fn merge_is_idempotent_and_empty_conf_is_neutral(a in conf()) {
         let empty = json!({});
         prop_assert_eq!(merge(&[&empty, &a]).unwrap(), a.clone());
         prop_assert_eq!(merge(&[&a, &empty]).unwrap(), a.clone());
@@ -169,7 +169,7 @@ proptest! {
     }
 
     #[test]
-    fn what_the_later_conf_says_holds(a in conf(), b in conf()) {
+    fn later_conf_overrides_the_earlier_one(a in conf(), b in conf()) {
         let both = merge(&[&a, &b]).unwrap();
         for field in ["/connectionTimeout", "/idleTimeout", "/http/requestTimeout"] {
             prop_assert_eq!(both.pointer(field), b.pointer(field).or(a.pointer(field)));

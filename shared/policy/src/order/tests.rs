@@ -35,7 +35,7 @@ fn assert_rising(items: &[Item]) {
 }
 
 #[test]
-fn all_steps_of_to_items() {
+fn to_items_are_ranked_by_each_criterion_in_order() {
     let mesh = || json!({"kind": "Mesh"});
     let dp = || json!({"kind": "Dataplane"});
     let section = || json!({"kind": "Dataplane", "sectionName": "http"});
@@ -71,7 +71,7 @@ fn all_steps_of_to_items() {
 }
 
 #[test]
-fn labels_do_not_count_and_the_display_name_is_what_is_compared() {
+fn rank_ignores_selector_labels_and_compares_display_names() {
     let one = json!({"kind": "Dataplane", "labels": {"a": "b"}});
     let three = json!({"kind": "Dataplane", "labels": {"a": "b", "c": "d", "e": "f"}});
     let mesh = || json!({"kind": "Mesh"});
@@ -83,7 +83,7 @@ fn labels_do_not_count_and_the_display_name_is_what_is_compared() {
 }
 
 #[test]
-fn rules_and_whole_policies_do_not_look_at_to() {
+fn rule_rank_is_independent_of_to_targets() {
     let policy = resource(Kind::MeshTimeout, "a", &[], json!({}));
     let to: TargetRef = serde_json::from_value(json!({"kind": "MeshService"})).unwrap();
     assert!(Rank::of_rule(&policy, None, 0) < Rank::of_rule(&policy, None, 1));

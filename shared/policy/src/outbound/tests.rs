@@ -56,7 +56,7 @@ fn said(matched: &Matched, destination: &str, route: Option<&str>) -> Value {
 const WEST: &str = "kri_msvc_default_west__backend_http";
 
 #[test]
-fn items_become_rules_of_the_resources_they_name() {
+fn to_items_become_rules_keyed_by_their_target() {
     let conf = json!({"idleTimeout": "1s"});
     for (target, want) in [
         (mesh(), vec!["kri_m____default_"]),
@@ -97,7 +97,7 @@ fn items_become_rules_of_the_resources_they_name() {
 }
 
 #[test]
-fn a_rule_folds_in_the_mesh_and_the_whole_service() {
+fn port_rule_inherits_mesh_and_service_rules() {
     let got = of_timeouts(&[
         (
             "section",
@@ -127,7 +127,7 @@ fn a_rule_folds_in_the_mesh_and_the_whole_service() {
 }
 
 #[test]
-fn the_kind_of_an_item_counts_before_the_name_of_its_policy() {
+fn target_kind_takes_precedence_over_policy_name() {
     let one = json!({"connectionTimeout": "1s"});
     let two = json!({"connectionTimeout": "2s"});
     let west_only = backend(&[("kuma.io/zone", "west")], None);
@@ -145,7 +145,7 @@ fn the_kind_of_an_item_counts_before_the_name_of_its_policy() {
 }
 
 #[test]
-fn routes_have_rules_of_their_own() {
+fn policies_that_target_a_route_give_route_level_rules() {
     let rules = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {}}]);
     let team = json!({"kind": "MeshHTTPRoute", "labels": {"team": "a"}});
     let (of_mesh, of_service, of_route) = (

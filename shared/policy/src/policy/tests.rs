@@ -7,7 +7,7 @@ use super::*;
 use crate::testing::{MESH, resource};
 
 #[test]
-fn what_all_kinds_have_is_read() {
+fn common_policy_fields_are_parsed() {
     let spec = json!({
         "targetRef": {"kind": "Dataplane", "sectionName": "http"},
         "to": [{"targetRef": {"kind": "MeshService", "labels": {"a": "b"}}, "rules": [{"matches": [{}], "default": {}}]}],
@@ -24,7 +24,7 @@ fn what_all_kinds_have_is_read() {
 }
 
 #[test]
-fn only_what_changed_is_read_again_and_what_cannot_be_read_is_left_out() {
+fn only_changed_policies_are_reparsed_and_invalid_ones_skipped() {
     let of = |name: &str, idle: serde_json::Value| {
         let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": idle}}]});
         Arc::new(resource(Kind::MeshTimeout, name, &[(labels::DISPLAY_NAME, name)], spec))

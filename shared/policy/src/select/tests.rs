@@ -13,7 +13,7 @@ fn select(policy: &[(&str, &str)], target: Value, proxy: &Parsed<Dataplane>) -> 
 }
 
 #[test]
-fn the_target() {
+fn target_ref_selects_proxies_and_inbounds() {
     let all = ["9090", "http"];
     for (target, want) in [
         (Value::Null, &all[..]),
@@ -49,7 +49,7 @@ fn the_target() {
 }
 
 #[test]
-fn listeners_and_proxies_without_sections() {
+fn policy_selects_listeners_and_proxies_without_inbounds() {
     let ingress = dataplane(
         &[],
         json!({"listeners": [{"type": "ZoneIngress", "port": 10001, "name": "ingress"}, {"type": "ZoneEgress", "port": 10002}]}),
@@ -82,7 +82,7 @@ fn listeners_and_proxies_without_sections() {
 }
 
 #[test]
-fn zones() {
+fn zone_policy_selects_only_proxies_of_its_zone() {
     let (east, west, global) = (("kuma.io/zone", "east"), ("kuma.io/zone", "west"), ("kuma.io/origin", "global"));
     let zone = ("kuma.io/origin", "zone");
     let proxy = |of: &[(&str, &str)]| dataplane(of, json!({"inbound": [{"port": 1}]}));
@@ -110,7 +110,7 @@ fn zones() {
 }
 
 #[test]
-fn namespaces() {
+fn namespace_and_policy_role_limit_the_selected_proxies() {
     let ns = |n| ("k8s.kuma.io/namespace", n);
     let role = |r| ("kuma.io/policy-role", r);
     let proxy = |of: &[(&str, &str)]| dataplane(of, json!({"inbound": [{"port": 1}]}));
@@ -136,7 +136,7 @@ fn namespaces() {
 }
 
 #[test]
-fn shadow() {
+fn effect_label_marks_a_shadow_policy() {
     assert!(is_shadow(&resource(
         Kind::MeshTimeout,
         "p",

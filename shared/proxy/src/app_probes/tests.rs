@@ -25,7 +25,7 @@ async fn probe(probe: &str) -> u16 {
 }
 
 #[test]
-fn the_path_says_what_is_asked() {
+fn probe_kind_and_port_are_parsed_from_the_path() {
     let http = |port, path: &str, has_tls| {
         Some(Probe::Http {
             port,
@@ -43,7 +43,7 @@ fn the_path_says_what_is_asked() {
 }
 
 #[tokio::test]
-async fn a_grpc_probe_passes_only_while_the_application_says_serving() {
+async fn grpc_probe_passes_only_while_the_application_says_serving() {
     let ((listener, port), (reporter, health)) = (listen().await, tonic_health::server::health_reporter());
     let server = Server::builder().serve_with_incoming(health, TcpIncoming::from(listener));
     let probes = async {
@@ -62,7 +62,7 @@ async fn a_grpc_probe_passes_only_while_the_application_says_serving() {
 }
 
 #[tokio::test]
-async fn an_https_probe_has_the_status_of_the_application() {
+async fn https_probe_has_the_status_of_the_application() {
     let ((listener, port), folder) = (listen().await, tempfile::tempdir().unwrap());
     let identity = ServerTls::load_or_create(folder.path(), &["other.example".to_owned()]).unwrap();
     let app = Router::new().fallback(async |uri: Uri| match uri.path() {

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_counts_for_its_sni_or_for_the_newest_name_of_its_address() {
+    fn connection_counts_for_its_sni_or_for_the_newest_name_of_its_address() {
         let outside = OutsideHosts::default();
         for name in ["old.example.com.", "API.example.com.", "<b>.example.com."] {
             outside.resolved(name, [192, 0, 2, 1].into());

@@ -212,7 +212,7 @@ mod tests {
     use crate::admin::AdminAddress;
 
     #[tokio::test]
-    async fn envoy_is_not_asked_for_what_changes_traffic() {
+    async fn admin_requests_that_change_traffic_are_forbidden() {
         let admin = Admin::new(AdminAddress::Unix("/nonexistent/a.sock".into()));
         let status = async |method: &str, path: &str| {
             let question = AdminQuery {

@@ -194,7 +194,7 @@ mod tests {
     const YAML: &str = "node: {id: default.web}\nadmin: {address: {pipe: {path: /run/w/a.sock, mode: 0600}}}\nlayered_runtime: {}\n";
 
     #[test]
-    fn the_admin_socket_is_where_the_bootstrap_says() {
+    fn admin_address_is_read_from_the_bootstrap() {
         let bootstrap = Bootstrap::from_answer(&answer(YAML)).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(bootstrap.admin, AdminAddress::Unix("/run/w/a.sock".into()));
         assert_eq!(bootstrap.yaml, YAML, "byte for byte");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused_with_the_reason() {
+    fn malformed_bootstrap_response_is_rejected_with_a_reason() {
         let problem = |body: &[u8]| {
             Bootstrap::from_answer(body)
                 .err()

@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_mean_what_kuma_means() {
+    fn bootstrap_statuses_are_retried_or_final_as_in_kuma() {
         let cp: ControlPlane = "https://cp".parse().unwrap();
         let outcome = |status: u16, body: &str| match judge(&cp, StatusCode::from_u16(status).unwrap(), body.as_bytes()) {
             Outcome::Done(_) => "done".to_owned(),

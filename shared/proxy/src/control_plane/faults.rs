@@ -336,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn envoys_lines_are_read() {
+    fn failure_counters_are_parsed_from_envoy_stats() {
         assert_eq!(
             failed_connections("self_inbound_dp_sql::[::1]:5432::cx_connect_fail::7"),
             Some(("sql".to_owned(), "[::1]:5432".parse().unwrap(), 7))
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn handshakes_fail_only_if_they_keep_failing() {
+    fn handshake_failures_are_reported_only_if_persistent() {
         let readings = [(90, 3), (90, 2), (0, 1), (0, 0)].map(|(burst, steady)| BTreeMap::from([(80, burst), (81, steady)]));
         assert_eq!(failing(&readings.into()), [81]);
     }

@@ -393,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_mean_what_they_say() {
+    fn names_responses_are_interpreted_by_status_and_body() {
         let body = br#"{"version": "9f", "ttl": 60, "records": [{"name": "a.mesh.local", "ips": ["241.0.1.1", "fd00::1"]}], "new": 1}"#;
         let answer = judge::<Names>(StatusCode::OK, body).unwrap().unwrap();
         let names = Names {

@@ -173,7 +173,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_wire_names_are_kumas() {
+    fn bootstrap_request_uses_kumas_json_field_names() {
         let request = BootstrapRequest {
             mesh: "default".into(),
             name: "frontend-1".into(),
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_for_a_token_has_what_the_proxy_needs() {
+    fn command_for_a_token_has_what_the_proxy_needs() {
         let request = |dataplane: Option<Value>| BootstrapRequest {
             mesh: "default".into(),
             name: "a".into(),

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_kernel_says_who_spoke_last() {
+    async fn socket_diagnostics_show_which_side_sent_last() {
         use std::io::Write as _;
         let listener = TcpListener::bind("127.0.0.78:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_kernel_lists_a_listener_with_the_connections_that_wait() {
+    async fn kernel_lists_a_listener_with_the_connections_that_wait() {
         let listener = TcpListener::bind("127.0.0.77:0").unwrap();
         let address = listener.local_addr().unwrap();
         let waiting = || {

@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn first_calls_wait_one_reading_for_their_latency_unless_they_failed() {
+    fn first_report_waits_for_latency_unless_calls_failed() {
         let is_read = |state: &mut State, change: fn(&mut Counts)| {
             let mut now = totals(5);
             now.values_mut().for_each(|total| change(&mut total.counts));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_report_of_failures_is_followed_early() {
+    fn only_the_first_failure_report_triggers_an_early_follow_up() {
         let mut state = State::default();
         let is_urgent = |(requests, failed)| {
             let mut now = totals(requests);
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_report_has_what_no_report_had_before() {
+    async fn report_has_only_the_delta_since_the_last_one() {
         let mut state = State::default();
         let begin = Instant::now();
         let requests = |report: &Report| report.clusters[0].counts.requests;

@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_mean_what_they_say() {
+    fn withdraw_responses_are_interpreted_by_status_and_body() {
         let ok = |text: &str| judge(StatusCode::OK, text.as_bytes()).unwrap();
         assert_eq!(
             ok(r#"{"revision": 9, "applied": true, "proxies": 3, "behind": []}"#),

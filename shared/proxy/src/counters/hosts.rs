@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn few_clusters_are_asked_for_by_name() {
+    fn cluster_query_filters_by_name_up_to_a_limit() {
         let names = vec![CLUSTER.to_owned(); MAX_NAMED + 1];
         assert_eq!(path(names[..0].iter()), None);
         assert_eq!(path(names[..1].iter()).unwrap(), format!("/clusters?filter=%5E%28{CLUSTER}%29%24"));

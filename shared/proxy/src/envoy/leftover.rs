@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_an_earlier_run_left_is_ended_and_nothing_else() {
+    async fn only_leftover_envoys_of_an_earlier_run_are_killed() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let program = crate::testing::script(dir, "fake-envoy", "while sleep 0.2; do :; done");
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_start_of_ours_has_a_folder() {
+    fn work_folder_is_recognised_only_in_our_envoy_command_line() {
         let folder = |arguments: &str| folder_in(arguments.replace(' ', "\0").as_bytes());
         let ours = "/usr/bin/envoy --config-path /w/bootstrap.yaml --disable-hot-restart --drain-strategy immediate ";
         assert_eq!(folder(ours), Some("/w".into()));
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_of_a_binary_are_seen() {
+    fn file_capabilities_of_the_binary_are_detected() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("envoy");
         std::fs::write(&file, "").unwrap();

@@ -144,7 +144,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn it_is_private_and_keeps_one_older_generation() {
+    fn log_file_is_private_and_keeps_one_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let log = LogFile::new(dir.path().join("envoy.log"));
         log.rotate().unwrap();
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_is_short_and_holds_no_secret() {
+    fn tail_is_short_and_holds_no_secret() {
         let lines: String = (0..100).map(|n| format!("line {n}\n\n")).collect();
         let text = format!("{lines}bad: token ey.J.w in {}\n", "x".repeat(10_000));
         let tail = quote(&text, &["ey.J.w", ""]);

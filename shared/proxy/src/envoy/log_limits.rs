@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_volume_loses_the_old_lines_of_its_largest_files() {
+    fn full_volume_loses_the_old_lines_of_its_largest_files() {
         let volume = tempfile::tempdir().unwrap();
         let at = |name: &str| volume.path().join(name);
         let limits = LogLimits {

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn noise_is_only_the_warning_of_envoy_itself() {
+    fn noise_filter_matches_only_envoys_own_warning() {
         let warning = "[2027-01-04 19:39:22.918][14][warning][misc] [message_validator_impl.cc:39] field \
             'envoy.config.core.v3.Http1ProtocolOptions.allow_custom_methods' is marked as work-in-progress.";
         assert!(is_noise(warning));
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_blocked_output_loses_whole_lines_and_never_blocks_envoy() {
+    async fn blocked_output_loses_whole_lines_and_never_blocks_envoy() {
         let (relay, output) = start(&Tasks::new());
         let (line, count) = ("x".repeat(9_999), 3 * QUEUE_BYTES / 10_000);
         writeln!(relay.take_pipe().unwrap(), "{}why it died", format!("{line}\n").repeat(count)).unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_output_counts_its_lines_as_dropped() {
+    async fn closed_output_counts_its_lines_as_dropped() {
         let tasks = Tasks::new();
         let (relay, _) = start(&tasks);
         writeln!(relay.take_pipe().unwrap(), "one\ntwo").unwrap();

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_those_that_carried_traffic() {
+    fn envoy_gets_the_expected_command_line() {
         let arguments: Vec<String> = launch(Path::new("/w"))
             .arguments()
             .iter()
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn its_end_is_told_and_what_it_said_is_in_the_log() {
+    async fn envoy_exit_code_is_reported_and_its_output_logged() {
         let dir = tempfile::tempdir().unwrap();
         let tasks = Tasks::new();
         let launch = script(dir.path(), "echo out; echo err >&2; exit 3");
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn signals_reach_it() {
+    async fn envoy_is_terminated_on_request_and_reaped_on_drop() {
         let dir = tempfile::tempdir().unwrap();
         let tasks = Tasks::new();
         let mut process = Process::start(&tasks, script(dir.path(), "exec sleep 600"), KillSwitch::default())
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_missing_binary_is_named() {
+    async fn missing_binary_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let launch = Launch {
             envoy: "/nonexistent/envoy".into(),

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_told_from_a_connection_that_broke() {
+    fn xds_rejection_is_distinguished_from_a_broken_connection() {
         let denied = "the token is for workload \"a\", the proxy is \"b\": c, d";
         assert_eq!(reason(&line(&format!(": 16, {denied}"))).as_deref(), Some(denied));
         let encoded = denied.replace(' ', "%20").replace('"', "%22") + "{via_upstream}";
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_found_once_in_whole_lines_and_after_a_rotation() {
+    fn each_logged_rejection_is_found_once_across_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("envoy.log");
         let mut refusals = Refusals::new(Log::File(crate::envoy::LogFile::new(path.clone())));

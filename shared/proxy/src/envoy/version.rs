@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_build_has_five_parts() {
+    fn envoy_version_is_parsed_from_its_build_string() {
         let printed = "\n/x/envoy  version: 9e5580933739775e8bce696a57a2e1bc99368f23/1.40.0/Clean/RELEASE/BoringSSL\n\n";
         let version = parse(printed).unwrap();
         assert_eq!((version.version.as_str(), version.kuma_dp_compatible), ("1.40.0", true));
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configured_path_wins() {
+    fn configured_envoy_path_overrides_the_environment() {
         let (configured, environment) = (Path::new("/a"), Path::new("/b"));
         assert_eq!(find(Some(configured), Some(environment)), configured);
         assert_eq!(find(None, Some(environment)), environment);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_envoy_is_named() {
+    async fn missing_or_non_envoy_binary_is_an_error() {
         let missing = version(Path::new("/nonexistent/envoy")).await.unwrap_err();
         assert!(missing.to_string().contains("/nonexistent/envoy"), "{missing}");
         let other = version(Path::new("/bin/echo")).await.unwrap_err();

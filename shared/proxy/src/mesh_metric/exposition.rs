@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_read_and_written_with_more_labels() {
+    fn prometheus_text_is_rewritten_with_extra_labels() {
         let text = "# HELP a_total Times\\nof a\n# TYPE a_total counter\na_total{x=\"1\\\"}\",mesh=\"mine\",} 3 1500\na_total 1e3\n\n\
             # TYPE h histogram\nh_bucket{le=\"1\"} 1\nh_bucket{le=\"+Inf\"} 2\nh_sum NaN\nh_count 2\nloose +Inf\n";
         let want = "# HELP a_total Times\\nof a\n# TYPE a_total counter\na_total{x=\"1\\\"}\",mesh=\"a\\\"b\"} 3 1500\na_total{mesh=\"a\\\"b\"} 1000\n\
@@ -406,13 +406,13 @@ mod tests {
     }
 
     #[test]
-    fn open_metrics_becomes_the_older_format() {
+    fn openmetrics_is_converted_to_prometheus_text() {
         let text = "# TYPE a counter\n# UNIT a seconds\na_total{b=\"c\"} 1.0 1.5 # {trace=\"1\"} 0.5\na_created 12\n# EOF\n";
         assert_eq!(written(text, &[]), "# TYPE a_total counter\na_total{b=\"c\"} 1 1500\n");
     }
 
     #[test]
-    fn a_metric_of_several_sources_stands_once() {
+    fn metric_family_from_several_sources_is_written_once() {
         let of = |source: &str, text: &'static str| Part {
             families: parse(text).unwrap(),
             labels: vec![("source".to_owned(), source.to_owned())],
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_refused() {
+    fn malformed_exposition_text_is_rejected() {
         for text in [
             "<html>",
             "a",
@@ -453,7 +453,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_read_can_be_read_again(text in "([a#]|TYPE|HELP|a_total|_created|[ {}=\",\\\\1\n]|gauge|counter|b=\"c\"){0,40}") {
+        fn any_parsed_exposition_round_trips(text in "([a#]|TYPE|HELP|a_total|_created|[ {}=\",\\\\1\n]|gauge|counter|b=\"c\"){0,40}") {
             if let Ok(families) = parse(&text) {
                 let once = write(&[Part { families, ..Part::default() }]);
                 let families = parse(&once).unwrap();

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_has_its_form() {
+    fn each_metric_type_converts_to_its_otlp_form() {
         let text = "# TYPE c counter\nc_total{a=\"b\\n\"} 3 5\n# TYPE h histogram\nh_bucket{le=\"+Inf\",x=\"y\"} 5\nh_bucket{le=\"1\",x=\"y\"} 2\n\
             h_sum{x=\"y\"} 9\nh_count{x=\"y\"} 5\n# TYPE s summary\ns{quantile=\"0.5\"} 1\ns_sum 2\ns_count 3\nu 4\n";
         let metrics = told(text);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn much_comes_in_requests_that_a_collector_takes() {
+    fn large_export_is_split_into_bounded_requests() {
         let text: String = (0..50_000).map(|n| format!("a{{n=\"{n}\"}} 1\n")).collect();
         let parts = [Part {
             families: parse(&text).unwrap(),
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_in_buckets_is_no_panic() {
+    fn malformed_histogram_buckets_do_not_panic() {
         told(
             "# TYPE h histogram\nh_bucket{le=\"x\"} 5\nh_bucket{le=\"NaN\"} -1\nh_bucket{le=\"2\"} 5\nh_bucket{le=\"3\"} NaN\nh_sum -Inf\n",
         );

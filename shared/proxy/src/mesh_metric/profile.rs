@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn profiles_and_selectors_choose() {
+    fn profiles_and_selectors_filter_the_metrics() {
         let (rq, stale, live, lds) = (
             "cluster_upstream_rq",
             "cluster_assignment_stale",

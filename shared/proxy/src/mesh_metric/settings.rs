@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_applications_are_told_apart_by_nothing() {
+    fn scraped_applications_always_get_distinct_labels() {
         let labels = |applications: serde_json::Value| {
             let metrics: Metrics = serde_json::from_value(json!({ "applications": applications })).unwrap();
             let sources = metrics.sources();

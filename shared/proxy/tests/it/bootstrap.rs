@@ -68,7 +68,7 @@ fn dead_url() -> String {
 }
 
 #[tokio::test]
-async fn the_request_is_kuma_dps() {
+async fn bootstrap_request_matches_kuma_dps() {
     let fixture = Fixture::new([Reply::bootstrap(YAML)]).await;
     assert_eq!(fixture.fetch().await.unwrap(), YAML);
     let requests = fixture.cp.requests();
@@ -85,7 +85,7 @@ async fn the_request_is_kuma_dps() {
 }
 
 #[tokio::test]
-async fn what_may_pass_is_retried() {
+async fn transient_bootstrap_errors_are_retried() {
     let replies = [
         Reply::new(404, ""),
         Reply::new(500, "raft has no leader"),
@@ -98,7 +98,7 @@ async fn what_may_pass_is_retried() {
 }
 
 #[tokio::test]
-async fn a_refusal_ends_at_once_with_the_control_planes_words() {
+async fn rejection_fails_at_once_with_the_control_planes_message() {
     let fixture = Fixture::new([Reply::new(422, "token is required\n"), Reply::bootstrap(YAML)]).await;
     let error = fixture.fetch().await.unwrap_err();
     assert!(matches!(error, Error::Refused { .. }));
@@ -111,7 +111,7 @@ async fn a_refusal_ends_at_once_with_the_control_planes_words() {
 }
 
 #[tokio::test]
-async fn without_a_token_the_command_that_makes_one_is_told() {
+async fn missing_token_error_suggests_the_token_command() {
     // This is the message of Kuma's control plane, which names kuma-dp.
     let words = "Dataplane Token is required. Generate token using 'kumactl generate dataplane-token > /path/file' and provide it via \
                  --dataplane-token-file=/path/file argument to Kuma DP";
@@ -130,7 +130,7 @@ async fn without_a_token_the_command_that_makes_one_is_told() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_no_bootstrap_says_so() {
+async fn non_bootstrap_response_gives_a_clear_error() {
     let fixture = Fixture::new([Reply::new(200, "<html>hello</html>")]).await;
     let error = fixture.fetch().await.unwrap_err();
     assert!(matches!(error, Error::Answer { .. }));
@@ -140,7 +140,7 @@ async fn an_answer_that_is_no_bootstrap_says_so() {
 
 /// The client is pointed at a server that speaks only HTTP/2, as the zone sync port does. The error must say that the port is wrong.
 #[tokio::test]
-async fn the_port_of_another_server_is_told_as_such() {
+async fn wrong_port_is_named_in_the_error() {
     let fixture = Fixture::new([]).await;
     let dir = tempfile::tempdir().unwrap();
     let server = tls::ServerTls::load_or_create(dir.path(), &tls::local_names()).unwrap();
@@ -161,7 +161,7 @@ async fn the_port_of_another_server_is_told_as_such() {
 }
 
 #[tokio::test]
-async fn a_control_plane_of_another_ca_is_not_believed() {
+async fn control_plane_with_an_untrusted_ca_gets_no_token() {
     let fixture = Fixture::new([Reply::bootstrap(YAML)]).await;
     let other = Fixture::new([]).await;
     let retry = Retry {
@@ -202,7 +202,7 @@ async fn several_control_planes_are_tried_in_turn() {
 }
 
 #[tokio::test]
-async fn it_gives_up_in_time_and_says_what_failed() {
+async fn fetch_gives_up_at_its_deadline_with_the_last_error() {
     let fixture = Fixture::new([]).await;
     let dead = dead_url();
     let retry = Retry {
@@ -219,7 +219,7 @@ async fn it_gives_up_in_time_and_says_what_failed() {
 }
 
 #[tokio::test]
-async fn one_that_accepts_and_stays_silent_does_not_hold_us() {
+async fn unresponsive_control_plane_times_out() {
     let fixture = Fixture::new([]).await;
     let silent = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let url = format!("https://{}", silent.local_addr().unwrap());
@@ -245,7 +245,7 @@ async fn one_that_accepts_and_stays_silent_does_not_hold_us() {
 }
 
 #[tokio::test]
-async fn a_cancellation_ends_the_asking() {
+async fn cancellation_stops_the_retries() {
     let fixture = Fixture::new([Reply::new(503, "")]).await;
     let cancel = CancellationToken::new();
     let client = fixture.client(
@@ -268,13 +268,13 @@ async fn a_cancellation_ends_the_asking() {
 }
 
 #[test]
-fn a_file_that_is_no_ca_is_refused_at_once() {
+fn invalid_ca_file_is_rejected_at_once() {
     let refused = Client::new(Vec::new(), b"not PEM", QUICK, Counter::default()).err();
     assert!(matches!(refused, Some(Error::Ca(_))));
 }
 
 #[test]
-fn the_systems_cas_can_be_used() {
+fn system_ca_bundle_is_accepted() {
     let Some(path) = ursa_proxy::host::system_ca_path() else {
         return ursa_test_kit::skip("this machine has no CA bundle");
     };

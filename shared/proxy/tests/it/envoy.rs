@@ -109,7 +109,7 @@ impl Proxy {
 }
 
 #[tokio::test]
-async fn a_running_request_is_not_cut_by_the_drain() {
+async fn running_request_is_not_cut_by_the_drain() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
@@ -167,7 +167,7 @@ async fn a_running_request_is_not_cut_by_the_drain() {
 }
 
 #[tokio::test]
-async fn the_drain_time_bounds_the_drain() {
+async fn drain_cuts_open_connections_at_the_time_limit() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
@@ -192,7 +192,7 @@ async fn the_drain_time_bounds_the_drain() {
 
 /// Open connections get half of the drain time, even if the control plane never responds.
 #[tokio::test]
-async fn a_control_plane_that_does_not_answer_leaves_time_for_those_who_are_connected() {
+async fn unresponsive_control_plane_leaves_drain_time_for_open_connections() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
@@ -223,7 +223,7 @@ async fn a_control_plane_that_does_not_answer_leaves_time_for_those_who_are_conn
 }
 
 #[tokio::test]
-async fn an_envoy_that_refuses_its_bootstrap_is_quoted() {
+async fn bootstrap_rejection_error_quotes_envoys_log() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
@@ -245,7 +245,7 @@ async fn an_envoy_that_refuses_its_bootstrap_is_quoted() {
 }
 
 #[tokio::test]
-async fn an_envoy_that_is_killed_ends_the_proxy() {
+async fn envoy_that_is_killed_ends_the_proxy() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };

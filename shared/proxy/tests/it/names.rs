@@ -67,7 +67,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn a_change_arrives_while_the_request_is_held() {
+async fn long_poll_delivers_a_changed_name_table() {
     let fixture = Fixture::new();
     let cp = fixture.control_plane(&fixture.tasks).await;
     cp.give_names("1", &[(BACKEND, "241.0.0.1")]);
@@ -83,7 +83,7 @@ async fn a_change_arrives_while_the_request_is_held() {
 }
 
 #[tokio::test]
-async fn an_answer_without_news_changes_nothing() {
+async fn not_modified_response_keeps_the_names() {
     let fixture = Fixture::new();
     let cp = fixture.control_plane(&fixture.tasks).await;
     cp.give_names("1", &[(BACKEND, "241.0.0.1")]);
@@ -97,7 +97,7 @@ async fn an_answer_without_news_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_is_not_known_yet_asks_until_it_is() {
+async fn unknown_proxy_retries_until_it_is_registered() {
     let fixture = Fixture::new();
     let cp = fixture.control_plane(&fixture.tasks).await;
     fixture.follow(&[&cp]);
@@ -107,7 +107,7 @@ async fn a_proxy_that_is_not_known_yet_asks_until_it_is() {
 }
 
 #[tokio::test]
-async fn only_an_answer_counts_as_declining() {
+async fn only_an_http_response_counts_as_declining_the_feed() {
     let fixture = Fixture::new();
     let cp = fixture.control_plane(&fixture.tasks).await;
     let feed = |cp: &FakeControlPlane| NamesFeed::new(Fixture::client(&[cp]), "default", "web-1", Token::new(None));
@@ -147,7 +147,7 @@ async fn only_an_answer_counts_as_declining() {
 }
 
 #[tokio::test]
-async fn a_lost_control_plane_is_replaced_by_the_next_one() {
+async fn lost_control_plane_is_replaced_by_the_next_one() {
     let fixture = Fixture::new();
     let first_tasks = Tasks::new();
     let first = fixture.control_plane(&first_tasks).await;
@@ -183,7 +183,7 @@ async fn another_control_plane_is_asked_when_one_refuses() {
 /// Envoy connects only to the control plane that returned its bootstrap. So the proxy must request the mesh's DNS names from that same
 /// control plane.
 #[tokio::test]
-async fn the_control_plane_that_gave_the_bootstrap_is_asked() {
+async fn names_are_requested_from_the_control_plane_that_served_the_bootstrap() {
     let fixture = Fixture::new();
     let other = fixture.control_plane(&fixture.tasks).await;
     let reply = Reply::bootstrap("admin: {address: {pipe: {path: /run/w/a.sock}}}\n");

@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_provider_makes_administrators_of_the_configured_groups_alone() {
+    fn only_configured_oidc_groups_become_administrators() {
         let settings = Settings {
             username_claim: "email".into(),
             admin_groups: vec!["platform".into()],
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_found_by_its_name_and_within_others() {
+    fn claim_is_found_by_name_or_nested_path() {
         let claims = json!({"a.b": 1, "a": {"b": 2, "c.d": {"e": 3}}, "https://example.com/groups": 4, "text": "t"});
         let found = |path: &str| claim(claims.as_object().unwrap(), path).and_then(Value::as_u64);
         for (path, want) in [
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_another_issuer_is_refused_with_both_addresses() {
+    fn token_of_another_issuer_is_refused_with_both_addresses() {
         let settings = Settings {
             issuer_url: "https://a.example/".into(),
             ..Settings::default()
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_groups_have_a_reason() {
+    fn missing_groups_claim_is_explained() {
         let settings = Settings {
             groups_claim: "realm_access.roles".into(),
             ..Settings::default()

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_here_is_named() {
+    fn unsupported_paths_get_an_explanatory_error() {
         for (path, says) in [
             ("/meshes/default/circuit-breakers/x", "replaced by MeshCircuitBreaker"),
             ("/zoneingresses/x", "ZoneIngress is a kind of Kuma 2"),

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_document_beside_the_only_one_is_none() {
+    fn empty_yaml_documents_are_ignored() {
         for yaml in [
             "a: 1\n---\n",
             "---\na: 1\n---\n# the end\n",
@@ -123,7 +123,7 @@ mod tests {
     /// Tests the error for a body whose format does not match its Content-Type. The parser's own error messages are tested in the parser's
     /// module.
     #[test]
-    fn a_document_in_another_format_than_announced_is_told_with_the_header() {
+    fn content_type_mismatch_error_suggests_the_right_header() {
         let header = "this looks like YAML: send it with the header `Content-Type: application/yaml`";
         for yaml in [
             "type: Mesh\nname: demo\n",
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn both_formats_have_the_same_depth() {
+    fn json_and_yaml_have_the_same_depth_limit() {
         assert_eq!(MAX_DEPTH, document::MAX_DEPTH);
         let text = format!("{}{}", "[".repeat(MAX_DEPTH + 1), "]".repeat(MAX_DEPTH + 1));
         for format in [Format::Json, Format::Yaml] {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_editor_adds_to_a_text_changes_nothing() {
+    fn editor_encodings_and_line_endings_parse_the_same() {
         let yaml = "type: Zone\nname: east\ndata: |\n  a\n  b\n";
         let want = json!({"type": "Zone", "name": "east", "data": "a\nb\n"});
         for (format, text) in [(Format::Yaml, yaml.to_owned()), (Format::Json, want.to_string())] {

@@ -63,7 +63,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_agrees_with_the_parser(value in arb_json()) {
+        fn depth_scan_agrees_with_the_json_parser(value in arb_json()) {
             let text = value.to_string();
             let depth = real_depth(&value);
             prop_assert!(!exceeds(text.as_bytes(), depth));
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_text_is_found_early() {
+    fn excessive_nesting_is_detected_without_parsing() {
         assert!(exceeds(&vec![b'['; 1_000_000], MAX_DEPTH));
         assert!(!exceeds(b"\"[[[[[[\\\"[[[\"", 0));
     }

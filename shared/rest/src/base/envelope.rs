@@ -184,7 +184,7 @@ mod tests {
 
     /// The expected JSON matches the responses of Kuma's API after a PUT of a Mesh and of a MeshService.
     #[test]
-    fn both_shapes() {
+    fn resource_envelopes_match_kumas_json() {
         let mesh = serde_json::to_string(&Envelope(&resource(Kind::Mesh, "", "default", &[], json!({})))).unwrap();
         assert_eq!(
             mesh,
@@ -208,7 +208,7 @@ mod tests {
 
     /// An overview has the name, mesh and KRI of its resource, as in Kuma.
     #[test]
-    fn an_overview_keeps_the_identity_of_its_resource() {
+    fn overview_keeps_the_identity_of_its_resource() {
         let dataplane = resource(Kind::Dataplane, "mesh1", "dp", &[], json!({"networking": {"address": "127.0.0.1"}}));
         let alone = serde_json::to_value(Overview {
             resource: &dataplane,

@@ -441,7 +441,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_from_requests_are_cut() {
+    fn error_details_and_violations_are_truncated() {
         let error = Error::unparsable("Mesh", "ä".repeat(10_000));
         assert!(error.0.detail.len() <= MAX_TEXT + 3, "{}", error.0.detail.len());
         let many = Violations(

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_and_offsets() {
+    fn size_and_offset_parameters_are_validated() {
         assert_eq!(query("").size().unwrap(), 100);
         assert_eq!(query("size=1000").size().unwrap(), 1000);
         for bad in ["size=0", "size=-1", "size=1001", "size=x", "size=1.5", "size=99999999999999999999"] {
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_link_keeps_the_other_parameters() {
+    fn next_link_keeps_the_other_parameters() {
         assert_eq!(
             query("size=2&offset=2&filter[labels.a]=b%26c").with(&[("offset", "4")]),
             "filter%5Blabels.a%5D=b%26c&offset=4&size=2"
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn filters() {
+    fn invalid_filter_parameters_are_rejected() {
         let route = "/meshes/{mesh}/dataplanes";
         for bad in [
             "filter[labelds.x]=1",

@@ -54,7 +54,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_examples_are_those_of_the_documentation() {
+    fn openapi_examples_match_the_manual() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let pages = PAGES.map(|page| fs::read_to_string(root.join(format!("../../docs/{page}.md"))).unwrap());
         let blocks = pages

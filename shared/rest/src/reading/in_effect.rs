@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_zone_that_has_the_revision_and_answers_counts() {
+    fn change_is_in_effect_only_in_responsive_zones_with_the_revision() {
         let silent = || Err(NoAnswer::unanswered("it is of an earlier version, or offline"));
         for (got, header, running, is_pending) in [
             (beside(Ok(0), true, true), "true", "4 of 4", false),

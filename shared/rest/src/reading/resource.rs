@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_resources_from_elsewhere_are_hashed() {
+    fn names_of_synced_resources_are_hashed() {
         let zone = Site::Zone {
             name: "west".parse().unwrap(),
             federated: true,

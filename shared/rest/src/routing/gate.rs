@@ -225,7 +225,7 @@ mod tests {
     use http::HeaderValue;
 
     #[test]
-    fn accept_headers() {
+    fn accept_header_decides_whether_json_is_acceptable() {
         let accepts = |value: &'static str, text| {
             let mut headers = HeaderMap::new();
             headers.insert(header::ACCEPT, HeaderValue::from_static(value));

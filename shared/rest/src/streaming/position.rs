@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_is_read_as_it_is_written() {
+    fn watch_position_round_trips_as_text() {
         for part in [None, Some(3)] {
             let position = Position {
                 history: HistoryId(7),

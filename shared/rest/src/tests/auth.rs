@@ -75,7 +75,7 @@ async fn tokens_may_be_asked_for_as_plain_text() {
 }
 
 #[tokio::test]
-async fn keys_rotate() {
+async fn signing_key_rotation_uses_the_newest_key() {
     let server = Server::global().await;
     let old = server.user_token("jane", &[]);
     let data = base64::Engine::encode(
@@ -112,7 +112,7 @@ async fn keys_rotate() {
 }
 
 #[tokio::test]
-async fn a_refused_token_is_challenged() {
+async fn invalid_token_gets_401_with_a_bearer_challenge() {
     let server = Server::global().await;
     let request = Request::get("/meshes")
         .header(header::AUTHORIZATION, "Bearer x")
@@ -142,7 +142,7 @@ impl std::io::Write for Log {
 }
 
 #[tokio::test]
-async fn the_audit_log_names_who_and_what_and_no_token() {
+async fn audit_log_names_who_and_what_and_no_token() {
     let server = Server::global().await;
     let log = Log::default();
     let writer = log.clone();
@@ -190,7 +190,7 @@ async fn the_audit_log_names_who_and_what_and_no_token() {
 }
 
 #[tokio::test]
-async fn an_accepted_token_is_remembered_no_longer_than_it_is_valid() {
+async fn cached_token_is_rejected_after_expiry_or_revocation() {
     let server = Server::global().await;
     let token = server.user_token("jane", &[]);
     let authenticator = crate::access::Authenticator::default();
@@ -215,7 +215,7 @@ async fn an_accepted_token_is_remembered_no_longer_than_it_is_valid() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_valid_is_exchanged_for_a_new_one() {
+async fn valid_token_can_be_renewed() {
     let server = Server::global().await;
     let renew = async |token: &str| {
         let body = Body::from(json!({"token": token}).to_string());

@@ -10,7 +10,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn tokens_of_callers() {
+async fn invalid_caller_tokens_get_the_expected_errors() {
     let server = Server::global().await;
     let now = OffsetDateTime::now_utc();
     let admin = UserClaims {
@@ -173,7 +173,7 @@ async fn tokens_of_callers() {
 }
 
 #[tokio::test]
-async fn queries_and_requests_for_tokens() {
+async fn invalid_queries_and_token_requests_get_the_expected_errors() {
     let server = Server::global().await;
     let mut t = Table::of(&server);
     let list = "Could not retrieve resources";
@@ -263,7 +263,7 @@ async fn queries_and_requests_for_tokens() {
 }
 
 #[tokio::test]
-async fn deletes() {
+async fn invalid_deletes_get_the_expected_errors() {
     let server = Server::global().await;
     server.put("/zones/west", json!({"type": "Zone", "name": "west"})).await.is(201);
     server.put("/meshes/used", json!({"type": "Mesh", "name": "used"})).await.is(201);
@@ -334,7 +334,7 @@ async fn deletes() {
 }
 
 #[tokio::test]
-async fn in_a_federated_zone() {
+async fn federated_zone_rejects_writes_that_belong_to_the_global() {
     let server = Server::zone().await;
     server.store(
         Kind::MeshTrafficPermission,

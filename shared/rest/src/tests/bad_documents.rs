@@ -6,7 +6,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn documents() {
+async fn invalid_documents_get_the_expected_errors() {
     let server = Server::global().await;
     let mut t = Table::of(&server);
     puts! { t;
@@ -72,7 +72,7 @@ async fn documents() {
 
 /// All errors must be reported together, so that the client can correct them in one step.
 #[tokio::test]
-async fn all_that_is_wrong_is_told_at_once() {
+async fn all_validation_errors_are_reported_together() {
     let server = Server::global().await;
     let body = json!({
         "type": "MeshTrafficPermission", "mesh": "other", "name": "Q_",
@@ -99,7 +99,7 @@ async fn all_that_is_wrong_is_told_at_once() {
 
 /// The limits that `docs/reference/limits.md` documents.
 #[tokio::test]
-async fn a_secret_has_at_most_a_mebibyte_of_base64() {
+async fn secret_has_at_most_a_mebibyte_of_base64() {
     let server = Server::global().await;
     let secret = |bytes| json!({"type": "Secret", "mesh": "default", "name": "s", "data": "A".repeat(bytes)});
     server.put("/meshes/default/secrets/s", secret(1 << 20)).await.is(201);
@@ -110,7 +110,7 @@ async fn a_secret_has_at_most_a_mebibyte_of_base64() {
 /// Tests that token secrets are validated on write. Otherwise an invalid signing key would be noticed only when somebody requests the next
 /// token.
 #[tokio::test]
-async fn secrets_of_tokens() {
+async fn token_secrets_are_validated_on_write() {
     let server = Server::global().await;
     let secret = |mesh: &str, name: &str, data: &[u8]| {
         let data = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, data);
@@ -180,7 +180,7 @@ async fn secrets_of_tokens() {
 
 /// The store may hold an invalid key that was never checked, because an older version or a Kuma peer wrote it.
 #[tokio::test]
-async fn a_broken_key_in_the_store_is_named() {
+async fn invalid_stored_signing_key_is_reported_and_allows_startup() {
     let server = Server::global().await;
     let junk = json!({"data": "anVuaw=="});
     server.store(Kind::GlobalSecret, "", "user-token-signing-key-7", &[], junk.clone());
@@ -220,7 +220,7 @@ async fn a_broken_key_in_the_store_is_named() {
 }
 
 #[tokio::test]
-async fn sizes_and_formats() {
+async fn oversized_bodies_and_wrong_formats_are_rejected() {
     let server = Server::global().await;
     let mut t = Table::of(&server);
     let yaml = "application/yaml";
@@ -310,7 +310,7 @@ async fn sizes_and_formats() {
 }
 
 #[tokio::test]
-async fn a_new_mesh_gets_destinations_on_demand_and_keeps_what_was_chosen() {
+async fn new_mesh_defaults_to_on_demand_destinations_and_keeps_the_label() {
     let server = Server::global().await;
     for (labels, status, expected) in [
         (json!({}), 201, "on-demand"),

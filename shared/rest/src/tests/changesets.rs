@@ -22,7 +22,7 @@ skipCreatingInitialPolicies: ['*']
 ";
 
 #[tokio::test]
-async fn all_is_done_in_one_revision_or_shown() {
+async fn changeset_commits_in_one_revision_or_previews_as_dry_run() {
     let server = Server::global().await;
     let before = server.memory.now().durable.revision();
     let shown = apply(&server, "?dryRun=true", BOTH).await.is(200).json();
@@ -58,7 +58,7 @@ async fn all_is_done_in_one_revision_or_shown() {
 }
 
 #[tokio::test]
-async fn one_mistake_keeps_everything_out_and_all_are_told() {
+async fn one_invalid_document_rejects_the_changeset_and_all_errors_are_listed() {
     let server = Server::global().await;
     let mistakes = "\
 type: Mesh
@@ -108,7 +108,7 @@ name: shop
 }
 
 #[tokio::test]
-async fn what_somebody_else_has_changed_meanwhile_stays() {
+async fn changeset_does_not_overwrite_a_concurrent_change() {
     let server = Server::global().await;
     let path = "/meshes/default/meshtrafficpermissions/one";
     let mut mine = a_permission("default", "one");
@@ -143,7 +143,7 @@ async fn what_somebody_else_has_changed_meanwhile_stays() {
 }
 
 #[tokio::test]
-async fn a_repeated_request_gets_its_answer_though_the_first_one_changed_the_resource() {
+async fn retried_conditional_changeset_gets_its_first_response() {
     let server = Server::global().await;
     let since = server.get("/").await.revision();
     let ask = async |key: &str| {
@@ -165,7 +165,7 @@ async fn a_repeated_request_gets_its_answer_though_the_first_one_changed_the_res
 }
 
 #[tokio::test]
-async fn a_write_may_depend_on_what_was_read() {
+async fn conditional_write_fails_on_a_stale_etag() {
     let server = Server::global().await;
     let path = "/meshes/default/meshtrafficpermissions/one";
     let put = async |name: &str, value: &str| {
@@ -187,7 +187,7 @@ async fn a_write_may_depend_on_what_was_read() {
 }
 
 #[tokio::test]
-async fn a_route_finds_the_gateway_of_the_same_step() {
+async fn route_finds_a_gateway_of_the_same_changeset() {
     let server = Server::global().await;
     let route = "\
 type: MeshHTTPRoute

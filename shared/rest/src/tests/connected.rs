@@ -11,7 +11,7 @@ fn of_zone(zone: &str, workload: &str) -> Labels {
 }
 
 #[tokio::test]
-async fn a_service_says_how_many_of_its_proxies_are_connected() {
+async fn service_says_how_many_of_its_proxies_are_connected() {
     let server = Server::global().await;
     let by_label = json!({"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "web"}}});
     let services = [

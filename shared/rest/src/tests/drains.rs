@@ -13,7 +13,7 @@ async fn add_zone(server: &Server) {
 }
 
 #[tokio::test]
-async fn a_drain_is_planned_forced_undone_and_deleted_with_its_zone() {
+async fn drain_is_planned_forced_undone_and_deleted_with_its_zone() {
     let server = Server::global().await;
     server.post(DRAIN, json!({})).await.is(404);
     add_zone(&server).await;
@@ -67,7 +67,7 @@ async fn only_a_user_who_may_change_the_zone_drains_it() {
 }
 
 #[tokio::test]
-async fn only_an_administrator_decides_about_what_zones_hold() {
+async fn only_an_administrator_decides_on_pending_zone_deletions() {
     let (server, member) = with_rules(json!([{"types": ["Zone"], "access": ["UPDATE"]}])).await;
     add_zone(&server).await;
     member.call(&server, Method::GET, "/zones/_held", &Value::Null).await.is(200);
@@ -82,7 +82,7 @@ async fn only_an_administrator_decides_about_what_zones_hold() {
 }
 
 #[test]
-fn the_record_of_a_drain_keeps_its_text() {
+fn stored_drain_format_round_trips_unchanged() {
     let text = concat!(
         r#"{"percent":50,"gateways":[["m","edge"]],"goal":"Drain","phase":"Draining","message":"m","started":"a","stepStarted":"b","from":10,"#,
         r#""bake":"30s","extraLatency":"200ms","ignore":["slow"],"forced":true,"without":["west"],"drill":"5s","problem":"p","#,
@@ -96,7 +96,7 @@ fn the_record_of_a_drain_keeps_its_text() {
 }
 
 #[tokio::test]
-async fn an_unreadable_record_of_a_drain_stays_until_a_user_replaces_it() {
+async fn unreadable_record_of_a_drain_stays_until_a_user_replaces_it() {
     let server = Server::global().await;
     add_zone(&server).await;
     server.put("/zones/west", json!({"type": "Zone", "name": "west"})).await.is(201);

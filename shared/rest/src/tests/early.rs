@@ -107,7 +107,7 @@ fn seen(leader: &Leader) -> Vec<&'static str> {
 }
 
 #[tokio::test]
-async fn a_leader_that_commits_asks_nobody_first() {
+async fn single_write_at_the_leader_skips_the_read_barrier() {
     let server = Server::global().await;
     let (server, leader) = led(&server, None, Outcome::Committed);
     server.put(PATH, a_permission("default", "p")).await.is(201);
@@ -120,7 +120,7 @@ async fn a_leader_that_commits_asks_nobody_first() {
 }
 
 #[tokio::test]
-async fn routes_of_others_are_always_answered_on_the_newest() {
+async fn added_routes_always_use_the_read_barrier() {
     let server = Server::global().await;
     let (late, leader) = led(&server, None, Outcome::Committed);
     let info = Info {
@@ -144,7 +144,7 @@ async fn routes_of_others_are_always_answered_on_the_newest() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_decided_on_the_newest() {
+async fn rejection_is_rechecked_on_the_newest_view() {
     let server = Server::global().await;
     let old = server.memory.now();
     server.put("/meshes/new", json!({"type": "Mesh", "name": "new"})).await.is(201);
@@ -165,7 +165,7 @@ async fn a_refusal_is_decided_on_the_newest() {
 }
 
 #[tokio::test]
-async fn a_leader_that_was_deposed_decides_again() {
+async fn deposed_leader_replans_the_write_after_a_barrier() {
     let server = Server::global().await;
     server.put(PATH, a_permission("default", "p")).await.is(201);
     let old = server.memory.now();
@@ -185,7 +185,7 @@ async fn a_leader_that_was_deposed_decides_again() {
 }
 
 #[tokio::test]
-async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
+async fn write_with_unknown_outcome_is_neither_duplicated_nor_failed() {
     for committed in [false, true] {
         let server = Server::global().await;
         let (late, leader) = led(&server, None, Outcome::Unknown(committed));
@@ -229,7 +229,7 @@ async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
 }
 
 #[tokio::test]
-async fn a_token_that_was_revoked_meanwhile_writes_nothing() {
+async fn write_with_a_concurrently_revoked_token_changes_nothing() {
     let server = Server::global().await;
     let old = server.memory.now();
     let id = token_id(&server.admin);
@@ -245,7 +245,7 @@ async fn a_token_that_was_revoked_meanwhile_writes_nothing() {
 }
 
 #[tokio::test]
-async fn a_follower_that_was_behind_plans_again_without_a_barrier() {
+async fn follower_that_was_behind_plans_again_without_a_barrier() {
     let server = Server::global().await;
     let old = server.memory.now();
     server.put(PATH, a_permission("default", "p")).await.is(201);
@@ -256,7 +256,7 @@ async fn a_follower_that_was_behind_plans_again_without_a_barrier() {
 }
 
 #[tokio::test]
-async fn a_conditional_write_that_loses_a_race_changes_nothing_and_gets_the_new_tag() {
+async fn conditional_write_that_loses_a_race_changes_nothing_and_gets_the_new_tag() {
     let server = Server::global().await;
     let (absent, mut body) = (server.memory.now(), a_permission("default", "p"));
     server.put(PATH, body.clone()).await.is(201);
@@ -287,7 +287,7 @@ async fn a_conditional_write_that_loses_a_race_changes_nothing_and_gets_the_new_
 }
 
 #[tokio::test]
-async fn roles_count_as_the_newest_view_has_them() {
+async fn roles_are_checked_against_the_newest_view() {
     let (server, jane) = super::roles::with_rules(json!([{"types": ["MeshTrafficPermission"], "access": ["CREATE", "UPDATE"]}])).await;
     let (with_role, body) = (server.memory.now(), a_permission("default", "p"));
     let binding = server.admin_get("/access-role-bindings/shop").await.is(200).json();

@@ -8,7 +8,7 @@ fn secret(certificate: &rcgen::CertifiedKey<rcgen::KeyPair>, key: &rcgen::KeyPai
 }
 
 #[tokio::test]
-async fn a_gateway_keeps_its_certificate_and_is_told_of_one_for_another_host() {
+async fn gateway_keeps_its_certificate_and_warns_of_a_host_mismatch() {
     let server = Server::global().await;
     let [old, new] = ["shop.test"; 2].map(|host| rcgen::generate_simple_self_signed([host.to_owned()]).unwrap());
     let put_secret = async |body| server.put("/meshes/default/secrets/tls", body).await;
@@ -32,7 +32,7 @@ async fn a_gateway_keeps_its_certificate_and_is_told_of_one_for_another_host() {
 }
 
 #[tokio::test]
-async fn a_write_names_the_zones_that_get_a_stricter_permission() {
+async fn write_names_the_zones_that_get_a_stricter_permission() {
     let server = Server::global().await;
     let insight = |is_new| json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}], "ursaRequestRules": is_new});
     server.memory.observe(

@@ -24,7 +24,7 @@ async fn redeem(server: &Server, token: &Value, installation: &str) -> Got {
 }
 
 #[tokio::test]
-async fn one_machine_becomes_a_zone() {
+async fn enrolment_token_turns_one_machine_into_a_zone() {
     let server = Server::global().await;
     let asked = json!({"name": "east", "addresses": ["https://a.example.com:5682", "https://[fd00::1]:5682"]});
     let token = token(&server, asked).await;
@@ -53,7 +53,7 @@ async fn one_machine_becomes_a_zone() {
 }
 
 #[tokio::test]
-async fn a_zone_that_is_online_is_replaced_only_if_that_was_asked_for() {
+async fn zone_that_is_online_is_replaced_only_if_that_was_asked_for() {
     let server = Server::global().await;
     let insight = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]});
     server.memory.observe([Observation::Put {
@@ -71,7 +71,7 @@ async fn a_zone_that_is_online_is_replaced_only_if_that_was_asked_for() {
 }
 
 #[tokio::test]
-async fn a_zone_lets_workloads_in() {
+async fn zone_enrols_workloads_with_a_token() {
     let server = Server::zone().await;
     let token = token(
         &server,
@@ -87,7 +87,7 @@ async fn a_zone_lets_workloads_in() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_is_refused() {
+async fn invalid_enrolment_request_names_the_field() {
     let server = Server::global().await;
     for (asked, field) in [
         (json!({}), "name"),
@@ -119,7 +119,7 @@ async fn what_cannot_be_is_refused() {
 }
 
 #[tokio::test]
-async fn a_fleet_joins_at_once_up_to_its_limit() {
+async fn fleet_token_admits_concurrent_machines_up_to_its_limit() {
     let server = Server::zone().await;
     let asked = |machines: u32| json!({"name": "web", "machines": machines, "validFor": "2000h", "addresses": ["https://10.0.0.1:5682"]});
     for machines in [0, 1, 10_001] {
@@ -202,7 +202,7 @@ fn upkeep(server: &Server, minutes_ago: u64) {
 }
 
 #[tokio::test]
-async fn a_deleted_place_revokes_its_credential_and_all_renewals() {
+async fn deleted_enrolment_slot_revokes_its_credential_and_renewals() {
     let (server, token) = fleet(2).await;
     let (first, other) = (
         redeem(&server, &token, "vm-1").await.json(),
@@ -220,7 +220,7 @@ async fn a_deleted_place_revokes_its_credential_and_all_renewals() {
 }
 
 #[tokio::test]
-async fn a_repeated_request_gives_no_credential_without_a_place() {
+async fn retried_enrolment_never_gets_a_credential_without_a_slot() {
     let (server, token) = fleet(2).await;
     let lost = redeem(&server, &token, "vm-1").await.is(200).json();
     let repeated = redeem(&server, &token, "vm-1").await.is(200).json();
@@ -239,7 +239,7 @@ async fn a_repeated_request_gives_no_credential_without_a_place() {
 }
 
 #[tokio::test]
-async fn a_machine_that_has_vanished_gives_its_place_to_a_new_one() {
+async fn vanished_machine_frees_its_slot_for_a_new_one() {
     let (server, token) = fleet(4).await;
     let mut joined = BTreeMap::new();
     for name in ["runs", "returns", "reboots", "vanishes"] {
@@ -262,7 +262,7 @@ async fn a_machine_that_has_vanished_gives_its_place_to_a_new_one() {
 }
 
 #[tokio::test]
-async fn more_machines_than_one_has_tries_replace_vanished_ones_at_once() {
+async fn many_machines_can_replace_vanished_ones_concurrently() {
     let (server, token) = fleet(100).await;
     let join = async |generation: &str, count: u32| {
         let machines = Vec::from_iter((0..count).map(|n| format!("{generation}-{n}")));
@@ -277,7 +277,7 @@ async fn more_machines_than_one_has_tries_replace_vanished_ones_at_once() {
 }
 
 #[tokio::test]
-async fn the_place_of_a_machine_that_stays_away_is_deleted() {
+async fn slot_of_a_long_offline_machine_is_deleted() {
     const DAY: u64 = 24 * 60;
     let (server, token) = fleet(2).await;
     let (gone, back) = (

@@ -19,7 +19,7 @@ fn ids(page: &Value) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_lost_proxy_is_listed_for_a_day_unless_it_came_back() {
+async fn lost_proxy_is_listed_for_a_day_unless_it_came_back() {
     let server = Server::global().await;
     let lost = |name: &str, hours_ago: u64| {
         let at = Timestamp(Timestamp::now().0 - hours_ago * 3_600_000);
@@ -132,7 +132,7 @@ async fn events_come_newest_first_in_pages_and_by_filter() {
 /// Tests that events are found by a resource's original name, although syncing adds a suffix to that name. A zone's proxies get a suffix at
 /// the global control plane, and global MeshIdentities get one in a zone.
 #[tokio::test]
-async fn a_subject_is_found_by_the_name_that_it_has_where_it_was_made() {
+async fn events_are_found_by_the_subjects_original_name() {
     let server = Server::global().await;
     for name in ["mine-9-bdb7cxwvf2wcz67b", "mine-9-canary", "mine-9"] {
         server.memory.happened(proxy(Reason::ProxyConnected, name, "connected"));
@@ -152,7 +152,7 @@ async fn a_subject_is_found_by_the_name_that_it_has_where_it_was_made() {
 }
 
 #[tokio::test]
-async fn bad_questions_get_reasons() {
+async fn invalid_event_queries_are_rejected_with_reasons() {
     let server = Server::global().await;
     let title = "Could not read the events";
     let mut table = Table::of(&server);
@@ -177,7 +177,7 @@ async fn bad_questions_get_reasons() {
 }
 
 #[tokio::test]
-async fn secrets_are_named_to_administrators_alone_and_no_leader_is_needed() {
+async fn secret_events_are_admin_only_and_reads_need_no_leader() {
     let server = Server::global().await;
     let secret = Subject::named(Kind::Secret, "default", "key");
     server.memory.happened(Report::new(Reason::ResourceCreated, secret, "created"));
@@ -223,7 +223,7 @@ impl Stream {
 }
 
 #[tokio::test]
-async fn who_follows_gets_what_was_kept_and_what_comes() {
+async fn event_stream_sends_stored_and_then_new_events() {
     let server = Server::global().await;
     let happened = |name: &str| server.memory.happened(proxy(Reason::ProxyConnected, name, "line\nbreak"));
     happened("a");
@@ -247,7 +247,7 @@ async fn who_follows_gets_what_was_kept_and_what_comes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_is_cut_off_and_told_why() {
+async fn slow_reader_is_disconnected_with_a_reason() {
     let server = Server::global().await;
     let mut slow = Stream::open(&server, "/events?since=1h", None).await;
     for n in 0..4_000 {

@@ -29,7 +29,7 @@ async fn files_are_served_with_their_type_and_without_a_valid_token() {
 }
 
 #[tokio::test]
-async fn a_browser_at_the_root_gets_the_gui_and_programs_get_json() {
+async fn browser_at_the_root_gets_the_gui_and_programs_get_json() {
     let server = Server::global().await;
     let request = Request::get("/").header(header::ACCEPT, "text/html,application/xhtml+xml");
     let got = server.send(request.body(Body::empty()).unwrap()).await.is(303);

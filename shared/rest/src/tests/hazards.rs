@@ -26,7 +26,7 @@ async fn verdicts(server: &Server, check: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn a_guard_on_a_tcp_port_is_told_at_the_global_and_in_a_zone() {
+async fn guard_on_a_tcp_port_warns_at_global_and_zone() {
     let labels = [("kuma.io/origin", "zone"), ("kuma.io/zone", "west"), ("kuma.io/workload", "db")];
     let spec = json!({"networking": {"address": "192.0.2.1", "inbound": [{"port": 5432}]}});
     let (global, zone) = (Server::global().await, Server::zone().await);
@@ -68,7 +68,7 @@ async fn a_guard_on_a_tcp_port_is_told_at_the_global_and_in_a_zone() {
 }
 
 #[tokio::test]
-async fn a_zone_prefers_its_own_authorization_service_within_one_namespace() {
+async fn zone_prefers_its_own_authorization_service_within_one_namespace() {
     let zone = Server::zone().await;
     let add = |of_zone: &str, namespace: &str| {
         let labels = [
@@ -111,7 +111,7 @@ async fn every_way_to_delete_the_only_identity_warns() {
 }
 
 #[tokio::test]
-async fn a_pattern_is_refused_and_shown_where_it_is_stored_already() {
+async fn invisible_character_in_a_path_is_rejected_or_flagged_if_stored() {
     let server = Server::global().await;
     let path = "/meshes/default/meshtrafficpermissions/a";
     let spec = json!({"rules": [{"default": {"deny": [{"path": {"type": "Exact", "value": "/a\u{200b}"}}]}}]});
@@ -126,7 +126,7 @@ async fn a_pattern_is_refused_and_shown_where_it_is_stored_already() {
 }
 
 #[tokio::test]
-async fn a_target_in_a_namespace_leads_nowhere_if_only_another_namespace_has_it() {
+async fn target_found_only_in_another_namespace_gets_a_warning() {
     let zone = Server::zone().await;
     let web = |namespace| [("kuma.io/display-name", "web"), ("k8s.kuma.io/namespace", namespace)];
     zone.store(Kind::MeshService, "default", "web-shop", &web("shop"), json!({}));

@@ -28,7 +28,7 @@ impl Server {
 }
 
 #[tokio::test]
-async fn a_resource_and_a_list_as_they_were() {
+async fn resource_and_list_can_be_read_at_a_past_revision() {
     let server = Server::global().await;
     let before = server.get("/meshes").await.revision();
     let (one, two) = (server.put_p("one").await, server.put_p("two").await);
@@ -71,7 +71,7 @@ async fn a_resource_and_a_list_as_they_were() {
 }
 
 #[tokio::test]
-async fn a_revision_by_its_time() {
+async fn revision_can_be_selected_by_timestamp() {
     let server = Server::global().await;
     let first = server.put_p("one").await;
     let at = server.get(P).await.json()["modificationTime"].as_str().unwrap().to_owned();
@@ -84,7 +84,7 @@ async fn a_revision_by_its_time() {
 }
 
 #[tokio::test]
-async fn below_the_floor_the_oldest_revision_is_named() {
+async fn compacted_revision_error_names_the_oldest_available() {
     let server = Server::global().await;
     let (one, two) = (server.put_p("one").await, server.put_p("two").await);
     let three = server.put_p("three").await;
@@ -118,7 +118,7 @@ async fn below_the_floor_the_oldest_revision_is_named() {
 }
 
 #[tokio::test]
-async fn what_is_different_between_two_revisions() {
+async fn diff_lists_the_changes_between_two_revisions() {
     let server = Server::global().await;
     let start = server.get("/meshes").await.revision();
     let one = server.put_p("one").await;
@@ -169,7 +169,7 @@ async fn what_is_different_between_two_revisions() {
 }
 
 #[tokio::test]
-async fn the_log_is_newest_first_and_goes_on_where_a_page_ends() {
+async fn change_log_is_newest_first_and_paginated() {
     let server = Server::global().await;
     let start = server.get("/meshes").await.revision();
     let revisions = [
@@ -223,7 +223,7 @@ async fn the_log_is_newest_first_and_goes_on_where_a_page_ends() {
 }
 
 #[tokio::test]
-async fn bad_questions_name_the_way_out() {
+async fn invalid_history_queries_are_rejected_with_advice() {
     let server = Server::global().await;
     let now = server.put_p("one").await;
     for (path, status, part) in [
@@ -257,7 +257,7 @@ async fn bad_questions_name_the_way_out() {
 }
 
 #[tokio::test]
-async fn history_tells_nobody_more_than_the_present_does() {
+async fn history_enforces_the_same_access_as_current_reads() {
     let server = Server::global().await;
     let start = server.get("/meshes").await.revision();
     let secret = |data: &str| json!({"type": "Secret", "mesh": "default", "name": "hidden-name", "data": data});
@@ -321,7 +321,7 @@ async fn history_tells_nobody_more_than_the_present_does() {
 
 /// Old revisions that are stored compressed can be read like the others.
 #[tokio::test]
-async fn the_past_reaches_beyond_what_is_kept_as_it_was() {
+async fn compressed_old_revisions_are_readable() {
     let server = Server::global().await;
     let first = server.put_p("first").await;
     let second = server.put_p("second").await;

@@ -51,7 +51,7 @@ fn names(page: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn which_proxies_a_policy_is_about() {
+async fn policy_inspection_lists_the_selected_proxies() {
     let server = demo().await;
     let policy = "/meshes/default/meshtrafficpermissions/allow";
     for resources in ["_resources", "-resources"] {
@@ -96,7 +96,7 @@ async fn which_proxies_a_policy_is_about() {
 }
 
 #[tokio::test]
-async fn which_policies_hold_for_a_proxy() {
+async fn proxy_inspection_lists_the_policies_that_apply() {
     let server = demo().await;
     let legacy = server.get(&format!("{FRONTEND}/policies")).await.is(200).json();
     let matched = &legacy["items"][0]["matchedPolicies"];
@@ -174,7 +174,7 @@ async fn which_policies_hold_for_a_proxy() {
 }
 
 #[tokio::test]
-async fn a_sidecar_does_not_list_the_routes_of_a_gateway() {
+async fn sidecar_does_not_list_the_routes_of_a_gateway() {
     let (server, labels) = (demo().await, [("kuma.io/origin", "global"), ("kuma.io/display-name", "edge")]);
     let gateway = json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": "edge"}}, "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}]});
     let rules = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {}}]);
@@ -186,7 +186,7 @@ async fn a_sidecar_does_not_list_the_routes_of_a_gateway() {
 }
 
 #[tokio::test]
-async fn inspecting_what_is_not_there() {
+async fn inspecting_a_missing_resource_returns_404() {
     let server = demo().await;
     for path in [
         "/meshes/none/dataplanes/frontend/_rules",
@@ -273,7 +273,7 @@ async fn at_the_global_proxies_of_all_zones_are_inspected() {
 }
 
 #[tokio::test]
-async fn a_zone_shows_the_hostnames_that_it_gave_a_service() {
+async fn zone_shows_the_hostnames_that_it_gave_a_service() {
     let server = demo().await;
     let key = ResourceKey::new(Kind::MeshService, "default", "backend").unwrap();
     let stored = server.memory.now().get(&key).unwrap().clone();
@@ -296,7 +296,7 @@ async fn a_zone_shows_the_hostnames_that_it_gave_a_service() {
 }
 
 #[tokio::test]
-async fn the_global_shows_the_hostnames_that_a_service_has_in_other_zones() {
+async fn global_shows_the_hostnames_that_a_service_has_in_other_zones() {
     let server = Server::global().await;
     for zone in ["east", "west"] {
         server.store(Kind::Zone, "", zone, &[], json!({"enabled": true}));
@@ -324,7 +324,7 @@ async fn the_global_shows_the_hostnames_that_a_service_has_in_other_zones() {
 
 /// The expected forms are from Kuma's documentation of its CRDs.
 #[tokio::test]
-async fn resources_as_objects_of_kubernetes() {
+async fn k8s_format_returns_resources_as_kubernetes_objects() {
     let server = demo().await;
     let mesh = server.get("/meshes/default?format=k8s").await.is(200).json();
     assert_eq!(
@@ -357,7 +357,7 @@ async fn resources_as_objects_of_kubernetes() {
 }
 
 #[tokio::test]
-async fn kinds_that_are_not_here_say_so() {
+async fn removed_kind_returns_404_naming_its_replacement() {
     let server = Server::global().await;
     let got = server.get("/meshes/default/traffic-routes").await.is(404);
     assert!(got.text().contains("replaced by MeshHTTPRoute"));

@@ -70,7 +70,7 @@ async fn part(body: &mut Body) -> Option<String> {
 }
 
 #[tokio::test]
-async fn a_slash_at_the_end_of_the_issuer_makes_no_difference() {
+async fn slash_at_the_end_of_the_issuer_makes_no_difference() {
     let login = Login::new(Settings::default()).await;
     for issuer in ["https://login.example", "https://login.example/"] {
         let token = login.token(60, &json!({"iss": issuer, "groups": ["shop"]}));
@@ -82,7 +82,7 @@ async fn a_slash_at_the_end_of_the_issuer_makes_no_difference() {
 }
 
 #[tokio::test]
-async fn whoever_has_no_groups_is_told_why() {
+async fn who_am_i_explains_missing_groups() {
     let login = Login::new(Settings::default()).await;
     let who = login
         .get("/who-am-i", &login.token(60, &json!({"_claim_names": {"groups": "src1"}})))
@@ -91,7 +91,7 @@ async fn whoever_has_no_groups_is_told_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_can_be_watched_with_a_token_of_the_provider() {
+async fn list_can_be_watched_with_a_token_of_the_provider() {
     let login = Login::new(Settings::default()).await;
     let mut zones = login.follow("/zones?watch", &login.token(60, &json!({}))).await;
     for _ in 0..4 {
@@ -101,7 +101,7 @@ async fn a_list_can_be_watched_with_a_token_of_the_provider() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_of_events_ends_with_its_token() {
+async fn stream_of_events_ends_with_its_token() {
     let login = Login::new(Settings::default()).await;
     let server = &login.server;
     let mut events = login.follow("/events?follow=true", &server.user_token("jane", &[])).await;

@@ -25,7 +25,7 @@ fn filled(path: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_write_returns_the_headers_that_it_declares() {
+async fn write_returns_the_headers_that_it_declares() {
     let server = Server::global().await;
     let put = &description(&server).await["paths"]["/meshes/{name}"]["put"];
     assert!(
@@ -43,7 +43,7 @@ async fn a_write_returns_the_headers_that_it_declares() {
 }
 
 #[tokio::test]
-async fn the_description_of_an_enum_lists_only_its_values() {
+async fn description_of_an_enum_lists_only_its_values() {
     let document = description(&Server::global().await).await;
     let state = &document["components"]["schemas"]["MeshService"]["properties"]["spec"]["properties"]["state"];
     let values = state["description"].as_str().unwrap().strip_prefix("One of ").unwrap();
@@ -95,7 +95,7 @@ async fn every_schema_has_a_name_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_caller_without_a_token_is_denied_where_the_document_says_so() {
+async fn caller_without_a_token_is_denied_where_the_document_says_so() {
     for server in [Server::global().await, Server::zone().await] {
         // A rotation looks for its MeshIdentity first. The test beside the demo covers it.
         for (path, method, operation) in operations(&description(&server).await).filter(|(path, ..)| !path.ends_with("_rotation")) {
@@ -110,7 +110,7 @@ async fn a_caller_without_a_token_is_denied_where_the_document_says_so() {
 }
 
 #[tokio::test]
-async fn an_added_route_is_checked_and_described_by_its_declaration() {
+async fn added_route_is_checked_and_described_by_its_declaration() {
     let server = Server::global().await;
     let info = Info {
         hostname: String::new(),
@@ -159,7 +159,7 @@ async fn every_operation_has_an_id_and_texts() {
 }
 
 #[tokio::test]
-async fn what_is_described_is_there() {
+async fn every_documented_operation_is_routed() {
     for server in [Server::global().await, Server::zone().await] {
         let document = description(&server).await;
         for (path, method, _) in operations(&document) {
@@ -176,7 +176,7 @@ async fn what_is_described_is_there() {
 }
 
 #[tokio::test]
-async fn the_examples_can_be_written() {
+async fn every_example_is_accepted_by_the_api() {
     let server = Server::global().await;
     let document = description(&server).await;
     let with_pem = ["MeshTrust"];

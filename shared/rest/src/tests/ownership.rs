@@ -28,7 +28,7 @@ impl Server {
 }
 
 #[tokio::test]
-async fn every_write_by_hand_is_told_who_owns_the_resource() {
+async fn manual_write_to_an_owned_resource_names_the_owner() {
     let server = Server::global().await;
     let before = server.put(SLOW, slow("by-hand", None)).await.is(201).revision();
     server.put_as_cluster("east", "git").await.is(200);
@@ -58,7 +58,7 @@ async fn every_write_by_hand_is_told_who_owns_the_resource() {
 }
 
 #[tokio::test]
-async fn a_forced_write_keeps_the_owner_unless_it_names_none() {
+async fn forced_write_keeps_the_owner_unless_it_names_none() {
     let (server, forced) = (Server::global().await, format!("{SLOW}?force=true"));
     server.put_as_cluster("east", "git").await.is(200);
     let written = server.put(&forced, slow("emergency", None)).await.is(200);

@@ -39,7 +39,7 @@ async fn read(server: &Server, path: &str) -> (Vec<String>, u64) {
 }
 
 #[test]
-fn every_page_has_its_resources_and_the_total_whatever_was_written() {
+fn pagination_returns_all_resources_and_the_right_total() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let server = runtime.block_on(Server::global());
     // Each random operation has a name, a zone, and a flag that says whether it writes or deletes.
@@ -78,7 +78,7 @@ fn every_page_has_its_resources_and_the_total_whatever_was_written() {
 }
 
 #[tokio::test]
-async fn what_changes_before_a_page_does_not_move_it() {
+async fn changes_before_the_cursor_do_not_shift_the_page() {
     let server = Server::global().await;
     for name in ["b", "c", "d", "e"] {
         store(&server, name, "east");
@@ -102,7 +102,7 @@ async fn what_changes_before_a_page_does_not_move_it() {
 }
 
 #[tokio::test]
-async fn a_zone_selects_what_belongs_to_it_and_itself() {
+async fn zone_filter_selects_the_zone_and_its_resources() {
     let server = Server::global().await;
     store(&server, "a", "east");
     store(&server, "b", "west");

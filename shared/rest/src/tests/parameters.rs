@@ -8,7 +8,7 @@ use super::{
 const REMOVAL: &str = r#"{"delete": [{"type": "Mesh", "name": "default"}]}"#;
 
 #[tokio::test]
-async fn a_misspelt_parameter_is_refused_with_the_nearest_one() {
+async fn misspelt_parameter_is_refused_with_the_nearest_one() {
     let server = Server::global().await;
     let body = || a_permission("default", "p").to_string();
     let json = "application/json";
@@ -47,7 +47,7 @@ async fn a_misspelt_parameter_is_refused_with_the_nearest_one() {
 }
 
 #[tokio::test]
-async fn what_only_a_client_of_kuma_knows_is_ignored_on_kuma_s_routes() {
+async fn kuma_client_parameters_are_ignored_on_kuma_routes() {
     let server = Server::global().await;
     for path in [
         "/meshes/default/dataplanes?size=5&size=5&tag=a:b&tag=c:d&x=1&x=2",

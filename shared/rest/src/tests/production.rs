@@ -11,7 +11,7 @@ async fn problems(server: &Server) -> String {
 }
 
 #[tokio::test]
-async fn each_hazard_of_a_mesh_is_named_until_it_is_mended() {
+async fn production_check_reports_each_hazard_until_it_is_fixed() {
     let server = Server::zone().await;
     server.get("/_health?production=true").await.is(403);
     assert!(!server.admin_get("/_health").await.text().contains("production"));

@@ -142,7 +142,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
     #[test]
-    fn documents_with_any_content((kind, document) in arb_document(), zone in any::<bool>()) {
+    fn arbitrary_documents_cause_no_server_error((kind, document) in arb_document(), zone in any::<bool>()) {
         RUNTIME.block_on(async {
             let server = if zone { Server::zone().await } else { Server::global().await };
             write_and_check(&server, &path(kind), "application/json", document.to_string().into_bytes()).await;
@@ -150,7 +150,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200), yaml in any::<bool>()) {
+    fn arbitrary_bytes_cause_no_server_error(bytes in prop::collection::vec(any::<u8>(), 0..200), yaml in any::<bool>()) {
         RUNTIME.block_on(async {
             let server = Server::global().await;
             let content = if yaml { "application/yaml" } else { "application/json" };
@@ -159,7 +159,7 @@ proptest! {
     }
 
     #[test]
-    fn yaml_like_text(text in "[-a-z:&*!|>%@`'\"{}\\[\\], \n\t#?]{0,120}") {
+    fn arbitrary_yaml_like_text_causes_no_server_error(text in "[-a-z:&*!|>%@`'\"{}\\[\\], \n\t#?]{0,120}") {
         RUNTIME.block_on(async {
             let server = Server::global().await;
             write_and_check(&server, "/meshes/x", "application/yaml", format!("type: Mesh\nname: x\n{text}").into_bytes()).await;
@@ -168,7 +168,7 @@ proptest! {
 
     /// Every endpoint that takes an identifier must respond without a server error, whatever the identifier is.
     #[test]
-    fn any_part_of_an_inspection(part in "[ -~]{0,40}", query in "(size|offset|name|wait|revision|history|format|namespace|stale)=[ -~]{0,20}") {
+    fn arbitrary_inspection_identifiers_cause_no_server_error(part in "[ -~]{0,40}", query in "(size|offset|name|wait|revision|history|format|namespace|stale)=[ -~]{0,20}") {
         let safe = |text: &str| text.replace([' ', '"', '<', '>', '`', '{', '}', '\\', '^', '|', '#', '/', '?', '%'], "_");
         let (part, query) = (safe(&part), safe(&query));
         RUNTIME.block_on(async {
@@ -195,7 +195,7 @@ proptest! {
 
     /// With any idempotency key and wait header, a write is either applied once or rejected.
     #[test]
-    fn any_identity_of_a_write(key in prop::collection::vec(1_u8..=255, 0..300), wait in "[ -~]{0,8}", both in any::<bool>()) {
+    fn arbitrary_idempotency_key_writes_once_or_is_rejected(key in prop::collection::vec(1_u8..=255, 0..300), wait in "[ -~]{0,8}", both in any::<bool>()) {
         let Ok(key) = http::HeaderValue::from_bytes(&key) else { return Ok(()) };
         RUNTIME.block_on(async {
             let server = Server::global().await;
@@ -218,7 +218,7 @@ proptest! {
     }
 
     #[test]
-    fn any_path_and_query(path in "/[ -~]{0,60}", query in "[ -~]{0,60}") {
+    fn arbitrary_path_and_query_cause_no_server_error(path in "/[ -~]{0,60}", query in "[ -~]{0,60}") {
         let target = format!("{path}?{query}").replace([' ', '"', '<', '>', '`', '{', '}', '\\', '^', '|', '#'], "%7B");
         let Ok(uri) = target.parse::<http::Uri>() else { return Ok(()) };
         RUNTIME.block_on(async {

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_policy_at_the_global() {
+async fn policy_can_be_created_read_updated_and_deleted_at_the_global() {
     let server = Server::global().await;
     let path = "/meshes/default/meshtrafficpermissions/allow";
     let created = server.put(path, a_permission("default", "allow")).await.is(201);
@@ -37,7 +37,7 @@ async fn a_policy_at_the_global() {
 }
 
 #[tokio::test]
-async fn the_mesh_of_a_spec_kind_may_be_left_out() {
+async fn mesh_field_may_be_omitted_from_the_body() {
     let server = Server::global().await;
     let mut body = a_permission("default", "p");
     body.as_object_mut().unwrap().remove("mesh");
@@ -63,7 +63,7 @@ async fn yaml_is_read_as_json_is() {
 }
 
 #[tokio::test]
-async fn a_new_mesh_comes_with_its_defaults_in_one_revision() {
+async fn new_mesh_comes_with_its_defaults_in_one_revision() {
     let server = Server::global().await;
     let created = server.put("/meshes/demo", json!({"type": "Mesh", "name": "demo"})).await.is(201);
     let now = server.memory.now();
@@ -114,7 +114,7 @@ async fn a_new_mesh_comes_with_its_defaults_in_one_revision() {
 }
 
 #[tokio::test]
-async fn lists_are_sorted_filtered_and_cut() {
+async fn lists_are_sorted_filtered_and_paginated() {
     let server = Server::global().await;
     server
         .put(
@@ -196,7 +196,7 @@ async fn lists_are_sorted_filtered_and_cut() {
 }
 
 #[tokio::test]
-async fn a_zone_computes_its_own_labels() {
+async fn zone_computes_its_own_labels() {
     let server = Server::zone().await;
     let mut body = a_dataplane("backend-1");
     body["labels"] = json!({"kuma.io/workload": "backend", "kuma.io/display-name": "mine"});
@@ -235,7 +235,7 @@ async fn a_zone_computes_its_own_labels() {
 }
 
 #[tokio::test]
-async fn a_service_shows_its_snis_and_status_and_warns() {
+async fn service_shows_its_snis_and_status_and_warns() {
     let server = Server::zone().await;
     let body = json!({
         "type": "MeshService", "mesh": "default", "name": "redis", "labels": {"kuma.io/origin": "zone"},
@@ -255,7 +255,7 @@ async fn a_service_shows_its_snis_and_status_and_warns() {
 }
 
 #[tokio::test]
-async fn secrets_are_for_administrators() {
+async fn secrets_are_accessible_only_to_administrators() {
     let server = Server::global().await;
     let body = json!({"type": "Secret", "mesh": "default", "name": "s-1", "data": "dGVzdAo="});
     server.put("/meshes/default/secrets/s-1", body).await.is(201);
@@ -269,7 +269,7 @@ async fn secrets_are_for_administrators() {
 
 /// The documents that README.md and the demo tell users to send.
 #[tokio::test]
-async fn the_demo_s_resources_are_accepted() {
+async fn demo_resources_are_accepted() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/demo");
     let (global, zone) = (Server::global().await, Server::zone().await);
     // Store the MeshServices that the demo's zones would have synced to the global control plane before the user sends the demo's files.

@@ -32,7 +32,7 @@ fn stored_admin(server: &Server) -> String {
 }
 
 #[tokio::test]
-async fn a_revoked_token_is_refused_and_the_others_stay_revoked() {
+async fn revoked_token_is_refused_and_the_others_stay_revoked() {
     let server = Server::global().await;
     let admin = |name: &str| json!({"name": name, "groups": ["mesh-system:admin"]});
     let (jane, joe) = (
@@ -88,7 +88,7 @@ async fn revoking_the_administrators_token_needs_force_and_stores_another() {
 }
 
 #[tokio::test]
-async fn a_start_replaces_an_administrators_token_that_was_revoked_by_hand() {
+async fn start_replaces_an_administrators_token_that_was_revoked_by_hand() {
     let server = Server::global().await;
     let id = listed(&server, "mesh-system:admin").await["id"].take();
     let list = ursa_model::kind::secret::Secret::of(id.as_str().unwrap().as_bytes());
@@ -100,7 +100,7 @@ async fn a_start_replaces_an_administrators_token_that_was_revoked_by_hand() {
 }
 
 #[tokio::test]
-async fn a_rotation_keeps_old_tokens_until_it_is_finished() {
+async fn rotation_keeps_old_tokens_until_it_is_finished() {
     let server = Server::global().await;
     let step = |step: &str| server.post("/tokens/rotate-key", json!({"kind": "zone", "step": step}));
     let old = issue(&server, "zone", json!({"zone": "east"})).await;
@@ -114,7 +114,7 @@ async fn a_rotation_keeps_old_tokens_until_it_is_finished() {
 }
 
 #[tokio::test]
-async fn ending_all_users_tokens_leaves_the_caller_and_the_nodes_a_new_one() {
+async fn revoking_all_user_tokens_issues_new_ones_to_caller_and_nodes() {
     let server = Server::global().await;
     let thief = server.user_token("thief", &["mesh-system:admin"]);
     let done = server
@@ -151,7 +151,7 @@ async fn issuing_a_token_deletes_the_records_of_expired_ones() {
 }
 
 #[test]
-fn the_record_of_a_token_keeps_its_text() {
+fn stored_token_record_format_round_trips_unchanged() {
     let text = concat!(
         r#"{"id":"a","kind":"dataplane","holder":"web","mesh":"m","groups":["g"],"zones":["east"],"keyId":"1","issuedAt":1,"expiresAt":2,"#,
         r#""issuedBy":"jane","state":"valid","usedBy":{"count":0,"names":[]}}"#
@@ -161,7 +161,7 @@ fn the_record_of_a_token_keeps_its_text() {
 }
 
 #[tokio::test]
-async fn a_revocation_works_beside_an_unreadable_record_and_warns_of_it() {
+async fn revocation_works_beside_an_unreadable_record_and_warns_of_it() {
     let (server, name) = (Server::global().await, "ursa-token-zone-999999999999-a");
     server.store(Kind::Config, "", name, &[], json!({"config": "{"}));
     let jane = issue(&server, "user", json!({"name": "jane"})).await;
@@ -192,7 +192,7 @@ fn id_of(token: &str) -> String {
 }
 
 #[tokio::test]
-async fn revoking_any_token_of_a_line_ends_the_whole_line_and_no_other() {
+async fn revoking_a_token_revokes_only_its_renewal_chain() {
     let server = Server::global().await;
     for (kind, claims) in [
         ("zone", json!({"zone": "east"})),
@@ -216,7 +216,7 @@ async fn revoking_any_token_of_a_line_ends_the_whole_line_and_no_other() {
 }
 
 #[tokio::test]
-async fn a_renewal_outlives_an_ordinary_rotation_but_not_one_after_a_leak() {
+async fn renewal_outlives_an_ordinary_rotation_but_not_one_after_a_leak() {
     let server = Server::global().await;
     for (kind, mesh, claims) in [
         ("zone", "", json!({"zone": "east"})),
@@ -245,7 +245,7 @@ async fn a_renewal_outlives_an_ordinary_rotation_but_not_one_after_a_leak() {
 }
 
 #[tokio::test]
-async fn an_unlisted_token_is_revoked_in_any_spelling_and_in_no_guessed_mesh() {
+async fn unlisted_token_is_revoked_case_insensitively_and_needs_an_unambiguous_mesh() {
     let server = Server::global().await;
     let unlisted = server.user_token("jane", &["mesh-system:admin"]);
     let id = id_of(&unlisted).to_uppercase();

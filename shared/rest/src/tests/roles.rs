@@ -67,7 +67,7 @@ async fn whoever_may_delete_a_mesh_does_not_read_its_secrets_by_a_dry_run() {
 
 /// Each kind of Envoy query needs its own permission, such as `VIEW_STATS`. The permissions have the same names as in Kong Mesh.
 #[tokio::test]
-async fn a_role_may_allow_one_of_the_questions_to_a_proxy() {
+async fn each_envoy_admin_query_needs_its_own_permission() {
     let (server, jane) = with_rules(json!([{"access": ["VIEW_STATS", "VIEW_CLUSTERS"]}])).await;
     server.memory.observe([Observation::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "dp-1").unwrap(),
@@ -87,7 +87,7 @@ async fn a_role_may_allow_one_of_the_questions_to_a_proxy() {
 }
 
 #[tokio::test]
-async fn a_role_allows_what_it_says_and_no_more() {
+async fn role_allows_exactly_what_its_rules_list() {
     let rules = json!([{"mesh": "default", "types": ["MeshTimeout"], "access": ["CREATE", "UPDATE"], "when": [
         {"targetRef": {"kind": "Dataplane", "labels": {"app": "shop"}}},
     ]}]);
@@ -143,7 +143,7 @@ async fn a_role_allows_what_it_says_and_no_more() {
 }
 
 #[tokio::test]
-async fn tokens_and_secrets_have_to_be_named() {
+async fn role_must_grant_tokens_and_secrets_explicitly() {
     let everything = json!([{"access": ["CREATE", "UPDATE", "DELETE", "READ", "GENERATE_USER_TOKEN"]},
         {"mesh": "default", "access": ["GENERATE_DATAPLANE_TOKEN"], "when": [{"dpToken": {"tags": [{"name": "kuma.io/workload", "value": "web"}]}}]},
         {"types": ["GlobalSecret"], "names": ["ca"], "access": ["READ"]}]);
@@ -169,7 +169,7 @@ async fn tokens_and_secrets_have_to_be_named() {
 }
 
 #[tokio::test]
-async fn people_can_ask_what_they_may_do() {
+async fn users_can_query_their_own_permissions() {
     let (server, jane) = with_rules(json!([{"mesh": "default", "types": ["MeshTimeout"], "access": ["CREATE"]}])).await;
     let may = async |query: &str| {
         let got = jane
@@ -192,7 +192,7 @@ async fn people_can_ask_what_they_may_do() {
 }
 
 #[tokio::test]
-async fn a_role_that_cannot_mean_what_it_says_is_refused() {
+async fn invalid_role_rule_is_rejected_by_field() {
     let server = Server::global().await;
     for (rule, field) in [
         (json!({"access": []}), "rules[0].access"),
@@ -213,7 +213,7 @@ async fn a_role_that_cannot_mean_what_it_says_is_refused() {
 }
 
 #[tokio::test]
-async fn reading_may_need_a_token() {
+async fn reads_need_a_token_if_anonymous_reads_are_off() {
     let (memory, _) = bootstrapped(&Site::Global).await;
     let info = Info {
         hostname: "h".into(),
@@ -240,7 +240,7 @@ fn token_rule(tags: &[(&str, &str)]) -> Value {
 }
 
 #[tokio::test]
-async fn a_rule_must_name_each_tag_that_gives_an_identity_or_a_role() {
+async fn rule_must_name_each_tag_that_gives_an_identity_or_a_role() {
     const EGRESS: &str = "kuma.io/listener-zoneegress";
     let (server, jane) = with_rules(json!([
         token_rule(&[("kuma.io/workload", "shop")]),
@@ -282,7 +282,7 @@ async fn a_rule_must_name_each_tag_that_gives_an_identity_or_a_role() {
 }
 
 #[tokio::test]
-async fn a_team_gives_its_proxies_no_private_key_that_it_may_not_read() {
+async fn team_gives_its_proxies_no_private_key_that_it_may_not_read() {
     let own = json!({"types": ["Secret"], "names": ["own"], "access": ["READ"]});
     let (server, jane) = with_rules(json!([token_rule(&[("kuma.io/workload", "shop")]), {"access": ["CREATE", "UPDATE"]}, own])).await;
     let gateway = |workload: &str, secret: &str| {
@@ -311,7 +311,7 @@ async fn a_team_gives_its_proxies_no_private_key_that_it_may_not_read() {
 }
 
 #[tokio::test]
-async fn a_team_sends_no_secret_away_that_it_may_not_read() {
+async fn team_cannot_reference_a_secret_that_it_cannot_read() {
     let own = json!({"types": ["Secret"], "names": ["own"], "access": ["READ"]});
     let (server, jane) = with_rules(json!([{"access": ["CREATE", "UPDATE"]}, own])).await;
     let secret = |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
@@ -329,7 +329,7 @@ async fn a_team_sends_no_secret_away_that_it_may_not_read() {
 }
 
 #[tokio::test]
-async fn a_role_that_reaches_credentials_gets_a_warning() {
+async fn role_that_grants_access_to_credentials_gets_a_warning() {
     let (server, _) = with_rules(json!([{"access": ["READ"]}])).await;
     for (kind, names, access, warns) in [
         ("GlobalSecret", json!([]), "READ", true),

@@ -34,7 +34,7 @@ impl Server {
 
 /// A mistyped year must not delete every mesh.
 #[tokio::test]
-async fn a_time_before_everything_is_refused() {
+async fn rollback_to_before_the_first_revision_is_rejected() {
     let server = Server::global().await;
     let refused = server.roll_back(json!({"to": "1999-12-18T21:54:30Z"})).await.is(400).json();
     assert!(refused.to_string().contains("everything would be deleted"), "{refused}");
@@ -43,7 +43,7 @@ async fn a_time_before_everything_is_refused() {
 }
 
 #[tokio::test]
-async fn one_resource_updated_deleted_or_made_since() {
+async fn rollback_undoes_update_deletion_or_creation_of_one_resource() {
     let server = Server::global().await;
     let before = server.get("/meshes").await.revision();
     let one = server.put_p("one").await;
@@ -75,7 +75,7 @@ async fn one_resource_updated_deleted_or_made_since() {
 }
 
 #[tokio::test]
-async fn a_dry_run_shows_and_changes_nothing() {
+async fn rollback_dry_run_lists_changes_and_applies_none() {
     let server = Server::global().await;
     let one = server.put_p("one").await;
     let now = server.put_p("two").await;
@@ -95,7 +95,7 @@ async fn a_dry_run_shows_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn everything_is_one_changeset_and_leaves_credentials_and_what_others_own_alone() {
+async fn full_rollback_is_atomic_and_skips_credentials_and_foreign_resources() {
     let server = Server::global().await;
     server.put_p("one").await;
     server.put("/meshes/m", json!({"type": "Mesh", "name": "m"})).await.is(201);
@@ -172,7 +172,7 @@ async fn everything_is_one_changeset_and_leaves_credentials_and_what_others_own_
 }
 
 #[tokio::test]
-async fn part_of_everything() {
+async fn rollback_can_be_limited_to_a_type_or_mesh() {
     let server = Server::global().await;
     let to = server.get("/meshes").await.revision();
     server.put_p("one").await;
@@ -197,7 +197,7 @@ async fn part_of_everything() {
 }
 
 #[tokio::test]
-async fn what_would_be_refused_today_is_refused_by_name() {
+async fn rollback_to_a_now_invalid_resource_is_rejected_by_name() {
     let server = Server::global().await;
     // A duration that is no longer valid, as an older version may have stored it.
     let old = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "soon"}}]});
@@ -257,7 +257,7 @@ async fn what_would_be_refused_today_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_zone_rolls_back_only_what_is_its_own() {
+async fn zone_rolls_back_only_what_is_its_own() {
     let server = Server::zone().await;
     let to = server.get("/meshes").await.revision();
     server.put("/meshes/default/dataplanes/d", a_dataplane("d")).await.is(201);
@@ -278,7 +278,7 @@ async fn a_zone_rolls_back_only_what_is_its_own() {
 }
 
 #[tokio::test]
-async fn a_retry_is_told_what_the_first_did() {
+async fn retried_rollback_gets_the_first_response() {
     let server = Server::global().await;
     let one = server.put_p("one").await;
     server.put_p("two").await;
@@ -332,7 +332,7 @@ async fn bad_requests_roll_nothing_back() {
 }
 
 #[tokio::test]
-async fn who_writes_in_between_wins() {
+async fn concurrent_write_makes_the_rollback_conflict() {
     let server = Server::global().await;
     let one = server.put_p("one").await;
     server.put_p("two").await;
@@ -395,7 +395,7 @@ proptest! {
 
     /// After any requests to the API, a complete rollback restores the earlier state, and can itself be rolled back.
     #[test]
-    fn everything_is_as_it_was(script in prop::collection::vec(arb_step(), 1..25)) {
+    fn full_rollback_restores_any_earlier_state(script in prop::collection::vec(arb_step(), 1..25)) {
         RUNTIME.block_on(async {
             let server = Server::global().await;
             // Create the signing keys once in advance, because generating them is slow.

@@ -48,7 +48,7 @@ impl Server {
 }
 
 #[tokio::test]
-async fn a_person_steers_a_rollout_to_its_end() {
+async fn rollout_can_be_driven_to_its_end_through_the_api() {
     let server = prepared(Server::global().await).await;
     assert_eq!(server.post(ROLLOUTS, request()).await.is(201).json()["name"], "slow");
     let progress = server.admin_get(&format!("{ROLLOUTS}/slow/_progress")).await.is(200).json();
@@ -95,7 +95,7 @@ async fn only_the_user_and_administrators_see_who_paused_a_rollout() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_sent_again_is_done_once() {
+async fn request_that_is_sent_again_is_done_once() {
     let server = prepared(Server::global().await).await;
     for _ in 0..2 {
         assert_eq!(server.post_once(ROLLOUTS, &request(), "a").await.is(201).json()["name"], "slow");
@@ -121,7 +121,7 @@ async fn a_request_that_is_sent_again_is_done_once() {
 }
 
 #[tokio::test]
-async fn other_writes_of_its_resources_need_force() {
+async fn write_to_a_resource_under_rollout_needs_force() {
     let server = prepared(Server::global().await).await;
     let revision = server.post(ROLLOUTS, request()).await.is(201).revision();
     let rollback = json!({"to": revision - 2});
@@ -175,7 +175,7 @@ async fn phase(server: &Server) -> Value {
 }
 
 #[tokio::test]
-async fn a_write_of_the_stored_state_is_refused_or_aborts_the_rollout() {
+async fn revert_of_a_resource_under_rollout_is_rejected_or_aborts_it() {
     for number in 0..reverts(0).len() {
         let (server, before) = rolling_out().await;
         let (method, path, body) = reverts(before).remove(number);
@@ -193,7 +193,7 @@ async fn a_write_of_the_stored_state_is_refused_or_aborts_the_rollout() {
 }
 
 #[tokio::test]
-async fn a_dry_run_predicts_the_refusal_and_the_abort() {
+async fn dry_run_predicts_the_refusal_and_the_abort() {
     let (server, before) = rolling_out().await;
     for (path, body) in [
         ("/changesets?dryRun=true&", slow("old")),
@@ -216,7 +216,7 @@ async fn a_dry_run_predicts_the_refusal_and_the_abort() {
 }
 
 #[tokio::test]
-async fn the_hash_of_a_plan_covers_the_abort() {
+async fn hash_of_a_plan_covers_the_abort() {
     let (server, _) = rolling_out().await;
     let plan = async || {
         let answer = server.post("/changesets?plan=true&force=true", slow("old")).await.is(200).json();
@@ -229,7 +229,7 @@ async fn the_hash_of_a_plan_covers_the_abort() {
 }
 
 #[tokio::test]
-async fn a_second_rollout_cannot_name_the_stored_state() {
+async fn second_rollout_cannot_revert_a_resource_under_rollout() {
     let (server, _) = rolling_out().await;
     let other = timeout("default", "other", "a");
     for request in [
@@ -256,7 +256,7 @@ async fn unrelated_writes_leave_a_rollout_running() {
 }
 
 #[tokio::test]
-async fn the_new_version_does_not_skip_the_waves_without_force() {
+async fn direct_write_of_the_new_version_needs_force() {
     let (server, _) = rolling_out().await;
     let refusal = server.put(SLOW, slow("new")).await.is(409).text();
     assert!(refusal.contains("`ursactl rollout promote slow --all --mesh default`"), "{refusal}");
@@ -265,7 +265,7 @@ async fn the_new_version_does_not_skip_the_waves_without_force() {
 }
 
 #[tokio::test]
-async fn a_forced_write_can_delete_the_mesh_of_a_rollout() {
+async fn forced_write_can_delete_the_mesh_of_a_rollout() {
     let (server, _) = rolling_out().await;
     let both = json!({"delete": [{"type": "MeshTimeout", "name": "fresh"}, {"type": "Mesh", "name": "default"}]});
     server.post("/changesets?force=true", both).await.is(200);
@@ -273,7 +273,7 @@ async fn a_forced_write_can_delete_the_mesh_of_a_rollout() {
 }
 
 #[tokio::test]
-async fn a_rollout_needs_the_right_to_change_all_its_resources() {
+async fn rollout_needs_the_right_to_change_all_its_resources() {
     let rules = json!([{"types": ["MeshTimeout"], "names": ["slow"], "access": ["CREATE", "UPDATE"]}]);
     let (server, jane) = with_rules(rules).await;
     let server = prepared(server).await;
@@ -322,7 +322,7 @@ async fn bad_requests_name_the_field() {
 }
 
 #[tokio::test]
-async fn a_plan_is_applied_only_while_it_is_true() {
+async fn outdated_plan_is_rejected() {
     let server = prepared(Server::global().await).await;
     let plan = async |app| {
         server.post("/changesets?plan=true", slow(app)).await.is(200).json()["plan"]["hash"]

@@ -6,7 +6,7 @@ use super::*;
 use ursa_backend::{Backend, ProposeError, Unavailable, bootstrap::ensure_defaults};
 
 #[tokio::test]
-async fn the_index_is_what_kumactl_needs() {
+async fn index_has_the_fields_that_kumactl_needs() {
     let server = Server::global().await;
     let request = Request::get("/")
         .header(header::AUTHORIZATION, "Bearer garbage")
@@ -24,7 +24,7 @@ async fn the_index_is_what_kumactl_needs() {
 }
 
 #[tokio::test]
-async fn kinds_and_policies() {
+async fn resource_kinds_and_policies_are_listed() {
     let server = Server::global().await;
     let all = server.get("/_resources").await.is(200).json();
     let find = |name: &str| {
@@ -74,7 +74,7 @@ async fn kinds_and_policies() {
 
 /// If kumactl saw kinds that it does not know, it would list them in a comment in its export, and then could not read that file.
 #[tokio::test]
-async fn kumactl_is_not_told_of_kinds_that_it_does_not_know() {
+async fn kinds_unknown_to_kumactl_are_hidden_from_it() {
     let server = Server::global().await;
     let has = async |agent: &str| {
         let request = Request::get("/_resources")
@@ -89,7 +89,7 @@ async fn kumactl_is_not_told_of_kinds_that_it_does_not_know() {
 }
 
 #[tokio::test]
-async fn callers_and_configuration() {
+async fn who_am_i_names_the_caller_and_config_is_redacted() {
     let server = Server::global().await;
     assert_eq!(
         server.get("/who-am-i").await.is(200).json(),
@@ -103,7 +103,7 @@ async fn callers_and_configuration() {
 }
 
 #[tokio::test]
-async fn overviews_join_what_is_known() {
+async fn overviews_join_resources_with_their_insights() {
     let server = Server::global().await;
     for zone in ["east", "west"] {
         server
@@ -184,7 +184,7 @@ async fn overviews_join_what_is_known() {
 }
 
 #[tokio::test]
-async fn older_paths_answer_empty_lists() {
+async fn legacy_paths_return_empty_lists() {
     let server = Server::global().await;
     for path in [
         "/zoneingresses/_overview",
@@ -202,7 +202,7 @@ async fn older_paths_answer_empty_lists() {
 }
 
 #[tokio::test]
-async fn without_a_leader_reads_fail_unless_stale_ones_will_do() {
+async fn reads_without_a_leader_fail_unless_stale_is_allowed() {
     let server = Server::global().await;
     server.memory.fail_reads(Some(Unavailable {
         reason: "there is no leader",
@@ -224,7 +224,7 @@ async fn without_a_leader_reads_fail_unless_stale_ones_will_do() {
 }
 
 #[tokio::test]
-async fn defaults_are_made_once_and_in_one_piece() {
+async fn defaults_are_created_once_in_one_changeset() {
     let site = Site::Global;
     let memory = Memory::new(&site);
     let first = ensure_defaults(&memory, &site, &Default::default()).await.unwrap();
@@ -261,7 +261,7 @@ async fn defaults_are_made_once_and_in_one_piece() {
 /// An existing global control plane gets no default HostnameGenerators, because its other nodes may run an earlier version that does not
 /// know this kind.
 #[tokio::test]
-async fn a_global_that_exists_gets_no_hostname_generators() {
+async fn existing_global_gets_no_default_hostname_generators() {
     let site = Site::Global;
     let memory = Memory::new(&site);
     ensure_defaults(&memory, &site, &Default::default()).await.unwrap();
@@ -277,7 +277,7 @@ async fn a_global_that_exists_gets_no_hostname_generators() {
 }
 
 #[tokio::test]
-async fn a_federated_zone_makes_only_itself_and_its_own_administrator() {
+async fn federated_zone_creates_only_its_local_defaults() {
     let site = zone_site(true);
     let memory = Memory::new(&site);
     ensure_defaults(&memory, &site, &Default::default()).await.unwrap();
@@ -300,7 +300,7 @@ async fn a_federated_zone_makes_only_itself_and_its_own_administrator() {
 }
 
 #[tokio::test]
-async fn defaults_fail_in_a_way_that_tells_whether_to_retry() {
+async fn failed_default_creation_is_retryable_and_idempotent() {
     let site = zone_site(true);
     let memory = Memory::new(&site);
     memory.fail_writes(Some((ProposeError::Unknown, true)));
@@ -312,7 +312,7 @@ async fn defaults_fail_in_a_way_that_tells_whether_to_retry() {
 }
 
 #[tokio::test]
-async fn a_mesh_that_was_not_made_here_gets_its_key_and_policies_once() {
+async fn externally_created_mesh_gets_its_key_and_default_policies_once() {
     let site = zone_site(false);
     let (memory, admin) = bootstrapped(&site).await;
     let server = Server::over(site.clone(), memory.clone(), admin);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_history_has_every_step_of_its_window() {
+async fn history_has_every_step_of_its_window() {
     let server = Server::global().await;
     for (query, step, steps) in [
         ("", 60, 61),

@@ -27,7 +27,7 @@ async fn every_bad_document_is_refused() {
 }
 
 #[tokio::test]
-async fn a_mistaken_label_is_refused_if_it_loses_a_protection_and_gets_a_warning_otherwise() {
+async fn mistaken_label_is_refused_if_it_loses_a_protection_and_gets_a_warning_otherwise() {
     let server = Server::global().await;
     let mesh = ("/meshes/default", json!({"type": "Mesh", "name": "default"}));
     let policy = ("/meshes/default/meshtrafficpermissions/p", a_permission("default", "p"));
@@ -58,7 +58,7 @@ async fn a_mistaken_label_is_refused_if_it_loses_a_protection_and_gets_a_warning
 }
 
 #[tokio::test]
-async fn what_an_earlier_release_stored_can_be_written_again_and_restored() {
+async fn resources_stored_by_an_earlier_release_can_be_rewritten_and_restored() {
     let server = Server::global().await;
     let jwt = |path: &str| json!({"rules": [{"default": {"requirements": [{"matches": [{"path": {"type": "Exact", "value": path}}], "token": "Required"}]}}]});
     let tls = |max: &str| json!({"rules": [{"default": {"tlsVersion": {"max": max}}}]});
@@ -100,7 +100,7 @@ async fn what_an_earlier_release_stored_can_be_written_again_and_restored() {
 }
 
 #[tokio::test]
-async fn a_protecting_field_of_kuma_2_is_refused_until_its_successor_applies() {
+async fn protecting_field_of_kuma_2_is_refused_until_its_successor_applies() {
     let server = Server::global().await;
     let put = async |field: &str, value: &Value| {
         let mesh = json!({"type": "Mesh", "name": "default", "logging": {}, "metrics": {}, field: value});
@@ -138,7 +138,7 @@ async fn a_protecting_field_of_kuma_2_is_refused_until_its_successor_applies() {
 }
 
 #[tokio::test]
-async fn the_zones_of_a_secret_stay_if_a_write_or_a_rollback_omits_them() {
+async fn zones_of_a_secret_stay_if_a_write_or_a_rollback_omits_them() {
     let (server, path) = (Server::global().await, "/meshes/default/secrets/s");
     let secret = |data: &str, labels: Value| json!({"type": "Secret", "mesh": "default", "name": "s", "labels": labels, "data": data});
     let first = server.put(path, secret("QQ==", json!({}))).await.is(201).revision();

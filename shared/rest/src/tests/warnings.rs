@@ -37,7 +37,7 @@ fn store_backend(server: &Server) {
 }
 
 #[tokio::test]
-async fn a_misspelt_effect_is_refused_and_an_unknown_effect_or_excluded_zone_gets_a_warning() {
+async fn misspelt_effect_is_refused_and_an_unknown_effect_or_excluded_zone_gets_a_warning() {
     let server = Server::global().await;
     server.store(Kind::Zone, "", "west", &[], json!({}));
     let put = async |effect: &str, zone: &str| {
@@ -57,7 +57,7 @@ async fn a_misspelt_effect_is_refused_and_an_unknown_effect_or_excluded_zone_get
 }
 
 #[tokio::test]
-async fn a_warning_is_a_condition_until_its_reason_is_gone() {
+async fn warning_stays_a_status_condition_until_it_is_fixed() {
     let server = Server::global().await;
     let route = a_route(&json!({"backendRefs": [to("backend", &json!({"port": 80}))]}));
     let written = server.put(ROUTE, route.clone()).await.is(201).json();
@@ -83,7 +83,7 @@ async fn a_warning_is_a_condition_until_its_reason_is_gone() {
 }
 
 #[tokio::test]
-async fn a_policy_for_a_service_that_does_not_exist_is_told() {
+async fn policy_for_a_missing_service_gets_a_warning() {
     let server = Server::global().await;
     store_backend(&server);
     let warnings = async |name: &str| {
@@ -105,7 +105,7 @@ async fn a_policy_for_a_service_that_does_not_exist_is_told() {
 }
 
 #[tokio::test]
-async fn an_identity_that_gives_no_id_is_refused_and_shown_where_it_is_there_already() {
+async fn invalid_spiffe_template_is_rejected_or_flagged_if_stored() {
     let server = Server::global().await;
     let path = "/meshes/default/meshidentities/i";
     let spec = json!({"selector": {"dataplane": {"matchLabels": {}}}, "spiffeID": {"path": "/app/{{ .Worklaod }}"}});
@@ -125,7 +125,7 @@ async fn an_identity_that_gives_no_id_is_refused_and_shown_where_it_is_there_alr
 }
 
 #[tokio::test]
-async fn a_route_that_leads_nowhere_is_told_with_the_field() {
+async fn route_to_a_missing_backend_gets_a_warning_naming_the_field() {
     let server = Server::global().await;
     store_backend(&server);
     let refs = "spec.to[0].rules[0].default.backendRefs";
@@ -183,7 +183,7 @@ async fn a_route_that_leads_nowhere_is_told_with_the_field() {
 }
 
 #[tokio::test]
-async fn a_route_that_works_is_accepted_without_a_word() {
+async fn valid_route_gets_no_warnings() {
     let server = Server::global().await;
     store_backend(&server);
     let good = to("backend", &json!({"sectionName": "http"}));
@@ -202,7 +202,7 @@ async fn a_route_that_works_is_accepted_without_a_word() {
 }
 
 #[tokio::test]
-async fn listeners_of_a_dataplane_that_clash_are_told() {
+async fn clashing_dataplane_listeners_get_warnings() {
     let zone = Server::zone().await;
     let mut dataplane = a_dataplane("d");
     let backend = |name: &str| json!({"kind": "MeshService", "name": name, "port": 80});

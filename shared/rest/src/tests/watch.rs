@@ -114,7 +114,7 @@ async fn put_all(server: &Server, names: &[&str], team: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn a_list_then_a_mark_then_every_change() {
+async fn watch_sends_the_list_then_a_bookmark_then_changes() {
     let server = Server::global().await;
     put(&server, "a", "x").await;
     let newest = put(&server, "b", "x").await;
@@ -158,7 +158,7 @@ async fn a_list_then_a_mark_then_every_change() {
 }
 
 #[tokio::test]
-async fn filters_are_those_of_the_list_and_what_leaves_them_is_gone() {
+async fn watch_applies_list_filters_and_deletes_items_that_leave_them() {
     let server = Server::global().await;
     put(&server, "a", "x").await;
     put(&server, "b", "y").await;
@@ -184,7 +184,7 @@ async fn filters_are_those_of_the_list_and_what_leaves_them_is_gone() {
 
 /// A client that reconnects after every message, with that message's id, gets each change exactly once. This also holds in the middle of a revision.
 #[tokio::test]
-async fn a_broken_connection_is_gone_on_with() {
+async fn watch_resumes_after_a_disconnect_without_gaps_or_repeats() {
     let server = Server::global().await;
     let begin = put(&server, "a", "x").await;
     let mut wanted = Vec::new();
@@ -216,7 +216,7 @@ async fn a_broken_connection_is_gone_on_with() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_watched_is_refused_with_the_way_out() {
+async fn invalid_watch_request_is_rejected_with_advice() {
     let server = Server::global().await;
     let begin = put(&server, "a", "x").await;
     let newest = put(&server, "b", "x").await;
@@ -245,7 +245,7 @@ async fn what_cannot_be_watched_is_refused_with_the_way_out() {
 }
 
 #[tokio::test]
-async fn what_is_observed_is_watched_without_positions() {
+async fn watch_of_observed_resources_has_no_resume_ids() {
     let server = Server::global().await;
     let key = |name: &str| ResourceKey::new(Kind::Dataplane, "default", name).unwrap();
     let seen = |name: &str, port: u16| Observation::Put {
@@ -267,7 +267,7 @@ async fn what_is_observed_is_watched_without_positions() {
 }
 
 #[tokio::test]
-async fn a_watch_keeps_no_old_values_of_the_other_tier() {
+async fn watch_retains_no_old_values_of_the_other_tier() {
     let server = Server::global().await;
     let key = ResourceKey::new(Kind::Dataplane, "default", "a").unwrap();
     server.memory.observe([Observation::Put {
@@ -295,7 +295,7 @@ async fn a_watch_keeps_no_old_values_of_the_other_tier() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_is_cut_off_and_can_go_on() {
+async fn slow_watcher_is_disconnected_and_can_resume() {
     let server = Server::global().await;
     let mut slow = Stream::of(&server, &format!("{LIST}?watch")).await;
     assert_eq!(slow.until_mark().await, ["mark"]);
@@ -324,7 +324,7 @@ async fn a_slow_reader_is_cut_off_and_can_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_stream_is_kept_alive_until_its_token_ends() {
+async fn idle_watch_gets_keepalives_until_its_token_expires() {
     let server = Server::global().await;
     let token = format!("Bearer {}", server.user_token("ann", &["mesh-system:admin"]));
     let mut stream = Stream::open(&server, "/meshes/default/secrets?watch", "", "", &token).await;
@@ -350,7 +350,7 @@ async fn a_silent_stream_is_kept_alive_until_its_token_ends() {
 }
 
 #[tokio::test]
-async fn places_are_limited_and_come_back() {
+async fn watcher_slots_are_limited_and_released() {
     let server = Server::global().await;
     let mut all = Vec::new();
     for _ in 0..MAX_WATCHERS {

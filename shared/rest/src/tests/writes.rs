@@ -25,7 +25,7 @@ fn with_id(server: &Server, method: &str, path: &str, body: &Value, id: &str) ->
 }
 
 #[tokio::test]
-async fn a_write_answers_its_own_revision_and_leaves_its_stages() {
+async fn write_returns_its_revision_and_records_latency_stages() {
     let server = Server::global().await;
     let before = server.get("/meshes").await.revision();
     let created = server.put(PATH, a_permission("default", "p")).await.is(201);
@@ -50,14 +50,14 @@ async fn a_write_answers_its_own_revision_and_leaves_its_stages() {
 }
 
 #[tokio::test]
-async fn a_zone_leaves_no_stages_since_its_revisions_are_its_own() {
+async fn zone_write_records_no_latency_stages() {
     let server = Server::zone().await;
     server.put("/meshes/default/dataplanes/d", a_dataplane("d")).await.is(201);
     assert!(server.stages.since(0).1.is_empty());
 }
 
 #[tokio::test]
-async fn a_retry_gets_the_answer_of_the_first() {
+async fn retried_write_gets_the_first_response() {
     let server = Server::global().await;
     let id = "00000000000000000000000000000abc";
     let body = a_permission("default", "p");
@@ -83,7 +83,7 @@ async fn a_retry_gets_the_answer_of_the_first() {
 }
 
 #[tokio::test]
-async fn an_unknown_outcome_is_told_and_can_be_learnt() {
+async fn unknown_write_outcome_returns_504_and_can_be_retried() {
     let server = Server::global().await;
     server.memory.fail_writes(Some((ProposeError::Unknown, true)));
     let got = server.put(PATH, a_permission("default", "p")).await.is(504);
@@ -99,7 +99,7 @@ async fn an_unknown_outcome_is_told_and_can_be_learnt() {
 }
 
 #[tokio::test]
-async fn a_store_that_fails() {
+async fn store_failures_return_errors_and_change_nothing() {
     let server = Server::global().await;
     let before = server.memory.fingerprint();
     let lost = Unavailable {
@@ -160,7 +160,7 @@ impl ursa_backend::Backend for Full {
 }
 
 #[tokio::test]
-async fn a_write_at_a_node_whose_disk_takes_nothing_is_refused_at_once() {
+async fn write_at_a_node_with_a_full_disk_fails_at_once() {
     let server = Server::global().await;
     let info = Info {
         hostname: String::new(),
@@ -202,7 +202,7 @@ impl ursa_backend::Backend for Overtaken {
 }
 
 #[tokio::test]
-async fn a_write_that_was_overtaken_is_a_conflict() {
+async fn write_that_loses_a_race_returns_a_conflict() {
     let server = Server::global().await;
     server.put(PATH, a_permission("default", "p")).await.is(201);
     let backend = Arc::new(Overtaken(server.memory.clone(), parking_lot::Mutex::new(Some(server.memory.now()))));
@@ -276,7 +276,7 @@ async fn put_waiting_until(server: &Server, wait: &str, label: &str, ending: Shu
 }
 
 #[tokio::test]
-async fn a_wait_ends_with_the_server_and_claims_nothing() {
+async fn wait_for_zones_reports_not_applied_at_shutdown() {
     let server = Server::global().await;
     server.put("/zones/east", json!({"type": "Zone", "name": "east"})).await.is(201);
     progress(&server, "east", Some(0), "i-1");
@@ -317,7 +317,7 @@ async fn write_is_not_applied_if_a_zone_refuses_it() {
 }
 
 #[tokio::test]
-async fn a_write_can_wait_for_the_zones() {
+async fn write_can_wait_for_the_zones() {
     let server = Server::global().await;
     for zone in ["east", "west", "stock", "away"] {
         server
@@ -403,7 +403,7 @@ async fn a_write_can_wait_for_the_zones() {
 }
 
 #[tokio::test]
-async fn only_so_many_may_wait_and_a_write_is_in_the_log_before_it_waits() {
+async fn waiting_requests_are_limited_and_a_write_commits_before_waiting() {
     let server = Server::global().await;
     server.put("/zones/east", json!({"type": "Zone", "name": "east"})).await.is(201);
     progress(&server, "east", Some(0), "i-1");
@@ -439,7 +439,7 @@ async fn only_so_many_may_wait_and_a_write_is_in_the_log_before_it_waits() {
 }
 
 #[tokio::test]
-async fn an_idempotency_key_makes_a_retry_safe() {
+async fn idempotency_key_makes_a_retry_safe() {
     let server = Server::global().await;
     let send = async |key: &str, id: &str, label: &str| {
         let mut body = a_permission("default", "p");
@@ -465,7 +465,7 @@ async fn an_idempotency_key_makes_a_retry_safe() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_an_answer_says_how_far_this_node_is() {
+async fn no_quorum_error_includes_the_nodes_revision() {
     let server = Server::global().await;
     let revision = server.memory.now().durable.revision();
     server.memory.fail_reads(Some(ursa_backend::Unavailable {
@@ -481,7 +481,7 @@ async fn without_a_quorum_an_answer_says_how_far_this_node_is() {
 /// Applying an export that contains a zone's resource must succeed and change nothing. An error would stop `kumactl apply` in the middle of
 /// the file.
 #[tokio::test]
-async fn what_a_zone_made_is_left_as_it_is_when_its_export_is_applied() {
+async fn applying_an_export_leaves_zone_owned_resources_unchanged() {
     let server = Server::global().await;
     let policy = |timeout: &str| json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": timeout}}]});
     let of_zone = [("kuma.io/origin", "zone"), ("kuma.io/zone", "east")];

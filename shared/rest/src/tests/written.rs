@@ -11,7 +11,7 @@ use super::{
 const DATAPLANE: &str = "/meshes/default/dataplanes/d";
 
 #[tokio::test]
-async fn a_field_with_a_typo_is_refused_by_name() {
+async fn field_with_a_typo_is_refused_by_name() {
     let (global, zone) = (Server::global().await, Server::zone().await);
     let target = |mut document: Value, target: Value| {
         document["spec"]["targetRef"] = target;
@@ -43,7 +43,7 @@ async fn a_field_with_a_typo_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn all_that_is_wrong_within_a_spec_is_told_at_once() {
+async fn all_errors_within_a_spec_are_reported_together() {
     let server = Server::global().await;
     let spec = json!({"targetRef": {"kind": "Shelf"}, "to": [{"targetRef": {"kind": "Drawer"}, "default": {"connectionTimeout": "soon"}}]});
     let mut body = json!({"type": "MeshTimeout", "mesh": "default", "name": "t", "labels": {"a": 1}, "spec": spec});
@@ -70,7 +70,7 @@ async fn all_that_is_wrong_within_a_spec_is_told_at_once() {
 }
 
 #[tokio::test]
-async fn an_object_of_kubernetes_is_refused_with_how_to_write_it() {
+async fn object_of_kubernetes_is_refused_with_how_to_write_it() {
     let server = Server::global().await;
     let manifest = json!({
         "apiVersion": "kuma.io/v1alpha1", "kind": "MeshTimeout", "metadata": {"name": "t", "namespace": "kuma-system", "labels": {"kuma.io/mesh": "shop"}},
@@ -87,7 +87,7 @@ async fn an_object_of_kubernetes_is_refused_with_how_to_write_it() {
 }
 
 #[tokio::test]
-async fn a_dataplane_in_protobuf_s_json_form() {
+async fn dataplane_in_protobuf_json_form_is_accepted() {
     let server = Server::zone().await;
     for (what, yaml) in [
         (
@@ -138,7 +138,7 @@ async fn fields_without_effect_are_named_in_the_answer() {
 
 /// Base64 data may contain line breaks, as in the output of `base64 FILE`.
 #[tokio::test]
-async fn a_secret_may_be_wrapped() {
+async fn secret_data_may_contain_line_breaks() {
     let server = Server::global().await;
     let path = "/meshes/default/secrets/s";
     let data = format!("{}\n{}\n", "QUJD".repeat(19), "QUI=");
@@ -356,7 +356,7 @@ async fn write_back(server: &Server, path: &str) {
 }
 
 #[tokio::test]
-async fn what_was_read_can_be_written_back() {
+async fn fetched_resources_can_be_written_back() {
     let servers = [(true, Server::global().await), (false, Server::zone().await)];
     // Use a name that exceeds the maximum length of a label value.
     let long = "a.".repeat(40) + "a";
@@ -403,7 +403,7 @@ async fn what_was_read_can_be_written_back() {
 
 /// A MeshService that a zone generated can be read and written back, including the labels that the generator added.
 #[tokio::test]
-async fn a_service_that_a_zone_derived_can_be_written_back() {
+async fn service_that_a_zone_derived_can_be_written_back() {
     let server = Server::zone().await;
     let labels = [
         ("kuma.io/display-name", "backend"),

@@ -35,7 +35,7 @@ fn follow(zone: &Server) -> usize {
 }
 
 #[tokio::test]
-async fn a_rotation_ends_the_keys_from_before_a_zone_joined_whatever_their_numbers() {
+async fn key_rotation_revokes_keys_from_before_the_zone_joined() {
     let zone = Server::zone().await;
     let claims = DataplaneClaims {
         mesh: "default".into(),
@@ -84,7 +84,7 @@ async fn a_rotation_ends_the_keys_from_before_a_zone_joined_whatever_their_numbe
 }
 
 #[tokio::test]
-async fn an_omitted_label_gives_no_secret_to_more_zones() {
+async fn omitting_a_label_does_not_send_a_secret_to_more_zones() {
     let global = Server::global().await;
     let put = async |name: &str, labels: Value, data: &str| {
         let secret = json!({"type": "Secret", "mesh": "default", "name": name, "labels": labels, "data": Secret::of(data.as_bytes()).data});

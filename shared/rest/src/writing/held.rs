@@ -349,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zone_cannot_replace_a_resource_or_supply_a_key_of_the_global() {
+    fn zone_cannot_replace_a_resource_or_supply_a_key_of_the_global() {
         let put = Put {
             key: ResourceKey::new(Kind::MeshTimeout, "default", "stored").unwrap(),
             labels: Default::default(),

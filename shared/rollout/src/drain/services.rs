@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_of_a_headless_service_is_listed_by_its_dns_name() {
+    fn pod_of_a_headless_service_is_listed_by_its_dns_name() {
         let name = |is_headless: &str| {
             let labels = [
                 (labels::DISPLAY_NAME, "db-0-fvzz"),

@@ -44,7 +44,7 @@ fn prepared() -> Survey<ZoneAuthorities> {
 }
 
 #[test]
-fn each_step_waits_for_its_facts() {
+fn each_ca_rotation_step_waits_for_its_preconditions() {
     let (mut rotation, mut survey) = (rotation(), prepared());
     let waits = |rotation: &CaRotation, survey: &Survey<_>| next("identity", rotation, survey).unwrap_err();
     for issuing in [1, 2, 4] {
@@ -99,7 +99,7 @@ fn no_zone_issues_before_every_proxy_has_the_new_root() {
 }
 
 #[test]
-fn a_hidden_zone_gets_no_new_ca_while_its_relay_is_left_out() {
+fn hidden_zone_gets_no_new_ca_while_its_relay_is_left_out() {
     let (mut rotation, relays) = (rotation(), Relays::from([("a".to_owned(), "b".to_owned())]));
     let next = |rotation: &CaRotation| ca::next("identity", rotation, &prepared(), &relays);
     assert!(next(&rotation).unwrap().issuing.contains_key("a"));

@@ -50,7 +50,7 @@ fn lock(changes: &[Op], changed: Calls, ignore: &[Gate]) -> Mesh {
 }
 
 #[test]
-fn denials_roll_back_a_change_of_access_without_a_baseline() {
+fn denials_roll_back_an_access_policy_even_without_a_baseline() {
     for kind in [Kind::MeshTrafficPermission, Kind::MeshTLS] {
         for (changed, result) in [(DENIED, "were refused"), (CLOSED, "failed")] {
             let status = lock(&[policy(kind, "payments")], changed, &[]).finish();
@@ -92,7 +92,7 @@ fn denials_roll_nothing_back_if_their_gate_is_ignored() {
 }
 
 #[test]
-fn denials_need_no_confirmation_but_closed_connections_do() {
+fn denials_roll_back_at_once_but_closed_connections_need_confirmation() {
     for (changed, is_rolled_back) in [(DENIED, true), (CLOSED, false)] {
         let mut mesh = lock(&[permission()], Calls { rate: 0.0, ..GOOD }, &[]);
         mesh.pass(20);
@@ -104,7 +104,7 @@ fn denials_need_no_confirmation_but_closed_connections_do() {
 }
 
 #[test]
-fn failed_handshakes_roll_back_only_a_change_of_that_port_s_mesh_tls() {
+fn failed_handshakes_roll_back_only_a_mesh_tls_change_of_that_port() {
     let tls = |workload| policy(Kind::MeshTLS, workload);
     for (changes, ignore, phase) in [
         (vec![tls("payments")], None, Phase::TakenBack),
@@ -147,7 +147,7 @@ fn wave_waits_for_a_zone_that_restarts_at_the_end_of_the_bake_time() {
 }
 
 #[test]
-fn wave_pauses_if_its_zone_stays_away() {
+fn wave_pauses_if_its_zone_stays_offline() {
     let mut mesh = lock(&[permission()], GOOD, &[]);
     mesh.pass(50);
     mesh.offline.insert("east");

@@ -47,7 +47,7 @@ fn ends(mesh: &mut Mesh, phase: Phase, part: &str) {
 }
 
 #[test]
-fn a_call_counts_for_the_zone_that_served_it() {
+fn call_counts_for_the_zone_that_served_it() {
     for (wave, phase, part) in [
         (
             "west",
@@ -79,7 +79,7 @@ fn calls_that_a_drain_has_just_moved_further_away_are_not_slow() {
 }
 
 #[test]
-fn the_bake_time_and_the_calls_count_from_when_the_proxies_run_the_changes() {
+fn bake_time_and_the_calls_count_from_when_the_proxies_run_the_changes() {
     let mut mesh = Mesh::new(3, USUAL);
     // The proxy still runs the bad change of an earlier rollout.
     (mesh.lagging, mesh.changed.failed) = (vec![lag("web")], 1.0);
@@ -96,7 +96,7 @@ fn the_bake_time_and_the_calls_count_from_when_the_proxies_run_the_changes() {
 }
 
 #[test]
-fn a_proxy_that_stays_behind_pauses_the_wave_and_leaves_it_guarded() {
+fn lagging_proxy_pauses_the_wave_which_can_still_roll_back() {
     for after in [0, 5] {
         let mut mesh = Mesh::new(4, USUAL);
         mesh.start(&request("east"), &[permission()]).unwrap();
@@ -118,7 +118,7 @@ fn a_proxy_that_stays_behind_pauses_the_wave_and_leaves_it_guarded() {
 }
 
 #[test]
-fn an_older_zone_is_named_as_not_known_and_a_silent_one_is_waited_for() {
+fn older_zone_counts_as_unknown_and_unresponsive_zone_pauses() {
     let mut mesh = Mesh::new(5, USUAL);
     mesh.older.insert("east");
     mesh.start(&quick("rest"), &[permission()]).unwrap();
@@ -131,7 +131,7 @@ fn an_older_zone_is_named_as_not_known_and_a_silent_one_is_waited_for() {
 }
 
 #[test]
-fn a_late_report_is_waited_for() {
+fn late_report_is_waited_for() {
     for (delay, phase, part) in [
         (50, Phase::Succeeded, ""),
         (200, Phase::Paused, "has not reported the calls of the bake time"),
@@ -147,7 +147,7 @@ fn a_late_report_is_waited_for() {
 }
 
 #[test]
-fn a_change_that_cuts_off_a_pool_is_rolled_back_within_seconds_also_after_an_outage() {
+fn change_that_cuts_off_a_pool_is_rolled_back_within_seconds_also_after_an_outage() {
     for outage in [0, 20] {
         let mut mesh = Mesh::new(7, POOLED);
         mesh.usual.failed = 1.0;
@@ -162,7 +162,7 @@ fn a_change_that_cuts_off_a_pool_is_rolled_back_within_seconds_also_after_an_out
 }
 
 #[test]
-fn a_pool_that_needs_no_new_connections_after_an_outage_has_not_lost_its_calls() {
+fn reused_connection_pool_is_not_mistaken_for_lost_traffic() {
     let mut mesh = Mesh::new(8, POOLED);
     mesh.usual.failed = 1.0;
     mesh.pass(20);
@@ -176,7 +176,7 @@ fn a_pool_that_needs_no_new_connections_after_an_outage_has_not_lost_its_calls()
 }
 
 #[test]
-fn a_refusal_counts_only_against_the_rollout_that_caused_it() {
+fn refusal_counts_only_against_the_rollout_that_caused_it() {
     // A refusal that began after the proxy ran the changes is not among the lagging proxies.
     for (refusing, phase, part) in [
         (

@@ -27,7 +27,7 @@ fn usual(seed: u8) -> Calls {
 }
 
 #[test]
-fn of_60_bad_changes_57_are_taken_back_in_their_first_wave() {
+fn at_least_57_of_60_bad_changes_are_rolled_back_early() {
     let (mut stopped, mut hurt, mut all) = (0, 0.0, 0.0);
     for seed in 0..60 {
         let usual = usual(seed);
@@ -58,7 +58,7 @@ fn of_60_bad_changes_57_are_taken_back_in_their_first_wave() {
 }
 
 #[test]
-fn of_60_good_changes_59_succeed() {
+fn at_least_59_of_60_good_changes_succeed() {
     let mut others = Vec::new();
     for seed in 0..60 {
         let usual = usual(seed);
@@ -75,7 +75,7 @@ fn of_60_good_changes_59_succeed() {
 }
 
 #[test]
-fn the_progress_names_a_zone_without_statistics_from_the_first_second() {
+fn progress_names_a_zone_without_statistics_from_the_first_second() {
     let mut mesh = started(1, USUAL, USUAL);
     mesh.offline.insert("north");
     for second in 0..5 {
@@ -88,7 +88,7 @@ fn the_progress_names_a_zone_without_statistics_from_the_first_second() {
 }
 
 #[test]
-fn the_reason_names_the_calls_and_the_numbers() {
+fn rollback_reason_names_the_calls_and_their_figures() {
     let mut mesh = started(1, Calls { failed: 0.0, ..USUAL }, Calls { failed: 0.5, ..USUAL });
     mesh.pass(8);
     let progress = Progress::of(&mesh.rollout().unwrap().resource, &mesh.catalog(), Some(&mesh), mesh.now())
@@ -113,7 +113,7 @@ fn the_reason_names_the_calls_and_the_numbers() {
 }
 
 #[test]
-fn the_reason_names_a_caller_also_if_only_a_sum_has_enough_evidence() {
+fn rollback_reason_names_a_caller_even_if_only_the_total_is_significant() {
     let reason = |seed| {
         let usual = Calls {
             rate: 20.0,
@@ -134,7 +134,7 @@ fn the_reason_names_a_caller_also_if_only_a_sum_has_enough_evidence() {
 }
 
 #[test]
-fn a_wave_in_which_no_call_ever_worked_pauses() {
+fn wave_in_which_no_call_ever_worked_pauses() {
     let broken = Calls { failed: 1.0, ..USUAL };
     let status = started(2, broken, broken).finish();
     assert!(
@@ -144,7 +144,7 @@ fn a_wave_in_which_no_call_ever_worked_pauses() {
 }
 
 #[test]
-fn trouble_in_all_zones_pauses_and_takes_nothing_back() {
+fn failures_in_all_zones_pause_without_rolling_back() {
     let mut mesh = started(2, USUAL, USUAL);
     mesh.pass(100);
     (mesh.usual.failed, mesh.changed.failed) = (0.4, 0.4);
@@ -175,7 +175,7 @@ fn only_calls_that_the_changes_apply_to_count() {
 }
 
 #[test]
-fn a_gate_can_be_ignored() {
+fn gate_can_be_ignored() {
     let mut mesh = Mesh::new(4, USUAL);
     mesh.changed.refused = 0.9;
     let mut asked = request("east");
@@ -185,7 +185,7 @@ fn a_gate_can_be_ignored() {
 }
 
 #[test]
-fn in_an_older_zone_only_a_new_refusal_of_an_envoy_with_the_changes_takes_it_back() {
+fn older_zone_rolls_back_only_on_a_new_envoy_rejection() {
     let rejected = |times: &str| json!({"status": {"total": {"responsesRejected": times}}});
     let mut mesh = Mesh::new(5, USUAL);
     mesh.older = ZONES.into();
@@ -202,7 +202,7 @@ fn in_an_older_zone_only_a_new_refusal_of_an_envoy_with_the_changes_takes_it_bac
 }
 
 #[test]
-fn proxies_that_leave_pause_it() {
+fn disconnected_proxies_pause_the_rollout() {
     let mut mesh = started(6, USUAL, USUAL);
     for proxy in ["payments", "search"] {
         mesh.connect("east", proxy, json!({"disconnectTime": "2027-01-01T00:00:00Z"}));
@@ -215,7 +215,7 @@ fn proxies_that_leave_pause_it() {
 }
 
 #[test]
-fn a_proxy_that_reconnects_hides_no_refusal_and_one_without_the_changes_shares_the_blame() {
+fn rejection_is_seen_across_reconnects_and_compared_with_unchanged_proxies() {
     let stream = |time: &str, rejected: &str| json!({"connectTime": time, "status": {"total": {"responsesRejected": rejected}}});
     for (also_in_west, phase) in [("0", Phase::TakenBack), ("1", Phase::Paused)] {
         let mut mesh = Mesh::new(5, USUAL);
@@ -230,7 +230,7 @@ fn a_proxy_that_reconnects_hides_no_refusal_and_one_without_the_changes_shares_t
 }
 
 #[test]
-fn a_change_that_makes_all_calls_slow_is_rolled_back_after_a_small_first_wave_too() {
+fn change_that_makes_all_calls_slow_is_rolled_back_after_a_small_first_wave_too() {
     for waves in ["east 9%; east,west", "rest 1%; rest 3%; rest 6%; rest 9%"] {
         let mut mesh = Mesh::new(7, USUAL);
         (0..200).for_each(|number| mesh.add_proxy(ZONES[number % 3], &format!("web-{number}"), "web"));
@@ -243,7 +243,7 @@ fn a_change_that_makes_all_calls_slow_is_rolled_back_after_a_small_first_wave_to
 }
 
 #[test]
-fn a_wave_that_changes_no_proxy_is_skipped() {
+fn wave_that_changes_no_proxy_is_skipped() {
     let mut mesh = Mesh::new(8, USUAL);
     let target = json!({"kind": "Dataplane", "labels": {"kuma.io/zone": "west"}});
     let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1h"}}]);
@@ -255,7 +255,7 @@ fn a_wave_that_changes_no_proxy_is_skipped() {
 }
 
 #[test]
-fn a_rollout_that_changes_no_proxy_at_all_pauses() {
+fn rollout_that_changes_no_proxy_at_all_pauses() {
     let mut mesh = Mesh::new(8, USUAL);
     let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "misspelt"}});
     let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1h"}}]);
@@ -266,7 +266,7 @@ fn a_rollout_that_changes_no_proxy_at_all_pauses() {
 }
 
 #[test]
-fn a_caller_that_has_ended_its_work_stops_no_rollout() {
+fn caller_that_has_ended_its_work_stops_no_rollout() {
     let mut mesh = Mesh::new(9, USUAL);
     mesh.usual.rate = 0.0;
     mesh.changed.rate = 0.0;
@@ -280,7 +280,7 @@ fn a_caller_that_has_ended_its_work_stops_no_rollout() {
 }
 
 #[test]
-fn a_rollout_pauses_if_its_harm_could_not_be_seen() {
+fn rollout_pauses_if_its_effect_cannot_be_measured() {
     let end = |prepare: fn(&mut Mesh), kind, spec| {
         let mut mesh = Mesh::new(10, USUAL);
         prepare(&mut mesh);
@@ -302,7 +302,7 @@ fn a_rollout_pauses_if_its_harm_could_not_be_seen() {
 }
 
 #[test]
-fn a_busy_machine_that_slows_all_calls_a_little_stops_no_rollout() {
+fn busy_machine_that_slows_all_calls_a_little_stops_no_rollout() {
     let mut mesh = Mesh::new(11, USUAL);
     mesh.start(&request("rest"), &[timeout("t", 1)]).unwrap();
     (mesh.usual.latency, mesh.changed.latency) = (50.0, 50.0);
@@ -310,7 +310,7 @@ fn a_busy_machine_that_slows_all_calls_a_little_stops_no_rollout() {
 }
 
 #[test]
-fn a_brief_stall_stops_no_short_wave_and_a_lasting_delay_does() {
+fn brief_stall_stops_no_short_wave_and_a_lasting_delay_does() {
     for (start, length, end) in [
         (1, 1, Phase::Succeeded),
         (4, 2, Phase::Succeeded),
@@ -340,7 +340,7 @@ fn long_downloads_do_not_hide_that_all_quick_calls_became_slow() {
 }
 
 #[test]
-fn a_repair_is_not_slow_because_the_errors_before_it_were_quick() {
+fn fix_is_not_judged_slow_against_fast_errors() {
     let broken = Calls {
         failed: 1.0,
         refused: 0.0,
@@ -351,7 +351,7 @@ fn a_repair_is_not_slow_because_the_errors_before_it_were_quick() {
 }
 
 #[test]
-fn a_bad_change_right_after_an_outage_is_rolled_back() {
+fn bad_change_right_after_an_outage_is_rolled_back() {
     let usual = Calls {
         rate: 5.0,
         failed: 0.0,

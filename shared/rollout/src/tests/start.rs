@@ -12,7 +12,7 @@ use crate::{
 };
 
 #[test]
-fn waves_are_read_as_people_write_them() {
+fn wave_specs_parse_and_invalid_ones_are_explained() {
     let view = Mesh::new(1, USUAL).catalog().durable;
     let read = |text| match parse(text, &view) {
         Ok(waves) => waves.iter().map(describe).collect::<Vec<_>>().join("; "),
@@ -58,7 +58,7 @@ fn named(name: &str) -> Request {
 }
 
 #[test]
-fn a_refusal_names_the_way_out() {
+fn rejected_rollout_start_suggests_a_remedy() {
     let mut mesh = Mesh::new(1, USUAL);
     mesh.apply(vec![timeout("same", 1)]);
     let external = put(Kind::MeshExternalService, "db", json!({}));
@@ -87,7 +87,7 @@ fn a_refusal_names_the_way_out() {
 }
 
 #[test]
-fn ended_rollouts_make_room() {
+fn oldest_finished_rollouts_are_pruned() {
     let mut mesh = Mesh::new(1, USUAL);
     for n in (0..2 * KEPT).chain([2 * KEPT - 1]) {
         mesh.start(&named(&format!("r{n}")), &[timeout("t", 1)]).unwrap();

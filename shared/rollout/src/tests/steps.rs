@@ -30,7 +30,7 @@ fn resources_change_only_at_the_end_and_all_in_one_revision() {
 }
 
 #[test]
-fn without_numbers_it_pauses_and_says_why() {
+fn rollout_without_traffic_statistics_pauses_with_a_reason() {
     let mut mesh = Mesh::new(2, Calls { rate: 0.0, ..USUAL });
     mesh.start(&request("east; west"), &[timeout("t", 1)]).unwrap();
     assert!(
@@ -54,7 +54,7 @@ fn without_numbers_it_pauses_and_says_why() {
 }
 
 #[test]
-fn rest_does_not_wait_for_an_offline_zone() {
+fn final_wave_does_not_wait_for_an_offline_zone() {
     let mut mesh = Mesh::new(3, USUAL);
     mesh.offline.insert("north");
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
@@ -62,7 +62,7 @@ fn rest_does_not_wait_for_an_offline_zone() {
 }
 
 #[test]
-fn a_paused_rollout_stays_in_its_wave_and_is_still_guarded() {
+fn paused_rollout_stays_in_its_wave_and_can_still_roll_back() {
     let mut mesh = Mesh::new(4, USUAL);
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
     mesh.take(&Step::Pause(String::new()));
@@ -74,7 +74,7 @@ fn a_paused_rollout_stays_in_its_wave_and_is_still_guarded() {
 }
 
 #[test]
-fn a_new_leader_watches_the_whole_wave_and_compares_with_the_time_before_it() {
+fn new_leader_restarts_the_bake_time_with_the_original_baseline() {
     let mut mesh = Mesh::new(5, USUAL);
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
     mesh.pass(290);
@@ -94,7 +94,7 @@ fn a_new_leader_watches_the_whole_wave_and_compares_with_the_time_before_it() {
 }
 
 #[test]
-fn a_write_that_got_past_it_is_not_overwritten() {
+fn concurrent_write_aborts_the_rollout_instead_of_being_overwritten() {
     let mut mesh = Mesh::new(6, USUAL);
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
     mesh.apply(vec![timeout("t", 9)]);
@@ -106,7 +106,7 @@ fn a_write_that_got_past_it_is_not_overwritten() {
 }
 
 #[test]
-fn of_two_steps_that_were_decided_at_once_only_one_is_committed() {
+fn only_one_of_two_concurrent_steps_commits() {
     let mut mesh = Mesh::new(7, USUAL);
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
     let late = mesh

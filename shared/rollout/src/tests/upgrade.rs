@@ -82,7 +82,7 @@ fn go_back(mesh: &mut Mesh) -> String {
 }
 
 #[test]
-fn a_share_has_at_least_one_unit_and_what_is_left_out_is_named() {
+fn percentage_wave_has_at_least_one_unit_and_exclusions_are_reported() {
     let mesh = Mesh::new(1, USUAL);
     let mut survey = all_outdated();
     survey.zones[0] = outdated("east", (0..25).map(|n| format!("shop/web-{n}")));
@@ -132,7 +132,7 @@ fn waves_follow_each_other_through_a_pause_and_a_change_of_leader() {
 }
 
 #[test]
-fn a_wave_whose_calls_fail_goes_back_and_earlier_waves_stay() {
+fn failing_wave_is_rolled_back_and_earlier_waves_stay() {
     let mut mesh = started("east; west");
     mesh.pass(10);
     mesh.take(&Step::Advance("by hand".to_owned()));
@@ -145,7 +145,7 @@ fn a_wave_whose_calls_fail_goes_back_and_earlier_waves_stay() {
 }
 
 #[test]
-fn a_machine_that_is_rolled_back_by_hand_does_not_pass_its_wave() {
+fn machine_that_is_rolled_back_by_hand_does_not_pass_its_wave() {
     let mut mesh = started("east; west");
     mesh.pass(10);
     assert!(mesh.machines.lock().unwrap().upgraded.remove("east"));
@@ -155,7 +155,7 @@ fn a_machine_that_is_rolled_back_by_hand_does_not_pass_its_wave() {
 }
 
 #[test]
-fn a_machine_that_fails_stops_the_rollout_and_one_that_cannot_switch_pauses_it() {
+fn machine_that_fails_stops_the_rollout_and_one_that_cannot_switch_pauses_it() {
     for (refusal, phase) in [
         (State::Failed("no".to_owned()), Phase::TakenBack),
         (State::Blocked("no".to_owned()), Phase::Paused),
@@ -169,7 +169,7 @@ fn a_machine_that_fails_stops_the_rollout_and_one_that_cannot_switch_pauses_it()
 }
 
 #[test]
-fn only_a_blocked_workload_gives_its_place_to_another() {
+fn only_a_blocked_workload_frees_its_concurrency_slot() {
     let (blocked, busy) = (State::Blocked("no".to_owned()), State::Busy("soon".to_owned()));
     for (prefix, state, expected) in [("shop/web-", &blocked, 25), ("shop/web-", &busy, 10), ("192.0.2.", &blocked, 10)] {
         let (mut mesh, mut survey) = (Mesh::new(1, USUAL), all_outdated());
@@ -223,7 +223,7 @@ fn scrapes_of_replaced_pods_do_not_stop_an_upgrade_but_a_broken_sidecar_does() {
 }
 
 #[test]
-fn a_rollout_of_policies_judges_scrapes_at_once() {
+fn policy_rollout_counts_failed_scrapes_at_once() {
     for calls in [FAILING, REFUSED] {
         let mut mesh = Mesh::new(1, USUAL);
         mesh.unlist_port("payments");

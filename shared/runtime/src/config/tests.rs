@@ -96,7 +96,7 @@ fn problems(result: Result<Sample, Error>) -> Vec<String> {
 }
 
 #[test]
-fn without_anything_the_defaults_hold() {
+fn empty_config_gives_the_defaults() {
     let config: Sample = load_with_env(None, [], ()).unwrap();
     assert_eq!(config, Sample::default());
     assert_eq!(loaded("", &[], Flags::default()).unwrap(), Sample::default());
@@ -132,7 +132,7 @@ fn flags_beat_environment_beats_file_beats_defaults() {
 }
 
 #[test]
-fn a_number_in_the_environment_serves_as_text() {
+fn numeric_environment_value_is_accepted_as_a_string() {
     assert_eq!(loaded("", &[("URSA_NAME", "01")], Flags::default()).unwrap().name, "01");
     assert_eq!(loaded("", &[("URSA_NAME", "true")], Flags::default()).unwrap().name, "true");
     assert_eq!(
@@ -157,7 +157,7 @@ fn every_unknown_key_is_named_with_its_source() {
 }
 
 #[test]
-fn every_value_that_does_not_fit_is_named() {
+fn every_mistyped_value_is_reported_by_key() {
     let found = problems(loaded("port: 70000\nraft: {heartbeat: soon}\nname: [1]\n", &[], Flags::default()));
     assert_eq!(found.len(), 3, "{found:?}");
     for key in ["port", "raft.heartbeat", "name"] {
@@ -166,7 +166,7 @@ fn every_value_that_does_not_fit_is_named() {
 }
 
 #[test]
-fn a_value_is_taken_for_what_is_meant() {
+fn quoted_values_and_scalars_are_coerced_to_the_field_type() {
     let meant = loaded(
         "port: 7\nraft: { voters: 3, quiet: true, members: [{ id: 1 }] }\naddresses: [a]\n",
         &[],
@@ -196,7 +196,7 @@ fn a_value_is_taken_for_what_is_meant() {
 }
 
 #[test]
-fn what_kubernetes_tells_of_its_services_is_no_configuration() {
+fn kubernetes_service_variables_are_ignored() {
     let env = [
         ("URSA_GLOBAL_SERVICE_HOST", "10.0.0.1"),
         ("URSA_GLOBAL_SERVICE_PORT", "5682"),
@@ -209,7 +209,7 @@ fn what_kubernetes_tells_of_its_services_is_no_configuration() {
 }
 
 #[test]
-fn an_unknown_variable_is_refused_only_if_it_resembles_a_setting() {
+fn unknown_variable_is_refused_only_if_it_resembles_a_setting() {
     let env = [("URSA_VERSION", "0.5.0"), ("URSA_HOME", "/opt"), ("URSA_PORT", "7")];
     assert_eq!(loaded("", &env, Flags::default()).unwrap().port, 7);
     assert_eq!(problems(loaded("version: 1", &env, Flags::default())).len(), 1);
@@ -239,7 +239,7 @@ const FOREIGN: [&str; 16] = [
 ];
 
 #[test]
-fn problems_are_told_in_the_words_of_the_configuration() {
+fn config_errors_name_keys_instead_of_rust_types() {
     for (text, wanted) in [
         ("port: 70000", "`port` in file /"),
         ("port: 70000", "must be a whole number from 0 to 65535, not 70000"),
@@ -288,7 +288,7 @@ fn problems_are_told_in_the_words_of_the_configuration() {
 }
 
 #[test]
-fn the_body_of_a_request_is_read_with_the_same_words() {
+fn request_body_errors_use_the_same_wording_as_config_errors() {
     assert_eq!(from_json::<Member>(br#"{"id": 1}"#).unwrap().id, 1);
     for (body, wanted) in [
         ("{}", "`id`: it is missing"),
@@ -302,7 +302,7 @@ fn the_body_of_a_request_is_read_with_the_same_words() {
 }
 
 #[test]
-fn a_named_file_must_exist_and_be_small() {
+fn named_file_must_exist_and_be_small() {
     let missing = load_with_env::<Sample>(Some(Path::new("/nowhere/ursa.yaml")), [], ());
     assert!(matches!(missing, Err(Error::Read { .. })));
     let large = file(&"#".repeat(usize::try_from(MAX_FILE_BYTES).unwrap() + 1));
@@ -320,7 +320,7 @@ fn contradicting_variables_are_refused() {
 }
 
 #[test]
-fn a_secret_is_read_and_never_shown() {
+fn secret_is_read_and_never_shown() {
     let config = loaded("token: hunter2\n", &[], Flags::default()).unwrap();
     let secret = config.token.as_ref().unwrap();
     assert_eq!(secret.expose(), "hunter2");
@@ -331,7 +331,7 @@ fn a_secret_is_read_and_never_shown() {
 }
 
 #[test]
-fn the_redacted_form_and_a_wrong_type_are_refused_without_showing_it() {
+fn redacted_or_mistyped_secret_is_rejected_without_being_shown() {
     assert!(problems(loaded("token: '***'\n", &[], Flags::default()))[0].contains("redacted"));
     let found = problems(loaded("token: {nested: hunter2}\n", &[], Flags::default()));
     assert!(!found.concat().contains("hunter2"), "{found:?}");

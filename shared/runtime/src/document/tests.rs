@@ -50,7 +50,7 @@ fn mismatch(parsed: Result<Value, String>, text: &str, wanted: &str) -> Option<S
 }
 
 #[test]
-fn mistakes_in_json_are_told_with_the_way_out() {
+fn json_syntax_errors_come_with_advice() {
     let cases = [
         ("", "it is empty"),
         (" \n", "it is empty"),
@@ -111,7 +111,7 @@ fn mistakes_in_json_are_told_with_the_way_out() {
 }
 
 #[test]
-fn mistakes_in_yaml_are_told_with_the_way_out() {
+fn yaml_syntax_errors_come_with_advice() {
     let indented = "not indented like those that it belongs to";
     let cases = [
         ("---\na: 1\n---\nb: 2\n", "there is more than one document in it"),
@@ -175,7 +175,7 @@ fn hostile_yaml_is_refused() {
 proptest::proptest! {
     /// Any input gives either a value within the limits or a short error message.
     #[test]
-    fn any_text_is_a_value_or_a_reason(text in "[\\[\\]{}&*a-c0-9:,!|>'\"#?\\- \\n\\t%@`<$]{0,200}") {
+    fn arbitrary_text_gives_a_bounded_value_or_a_short_error(text in "[\\[\\]{}&*a-c0-9:,!|>'\"#?\\- \\n\\t%@`<$]{0,200}") {
         for parsed in [from_yaml(&text), from_json(&text)] {
             match parsed {
                 Ok(value) => proptest::prop_assert!(!is_deeper(&value, MAX_DEPTH)),
@@ -186,7 +186,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn a_stream_may_have_as_many_documents_as_a_changeset_has_resources() {
+fn stream_may_have_as_many_documents_as_a_changeset_has_resources() {
     let stream = |count: usize| all_from_yaml(&"---\nname: a\n".repeat(count));
     assert_eq!(stream(5_001).unwrap().len(), 5_001);
     let refused = stream(20_001).unwrap_err();

@@ -216,7 +216,7 @@ fn syntax(kind: &ErrorKind) -> &'static str {
 #[cfg(test)]
 mod pasted {
     #[test]
-    fn a_fence_or_a_no_break_space_is_named() {
+    fn markdown_fence_or_no_break_space_is_named_in_the_error() {
         for (text, says) in [
             ("```yaml\ntype: Mesh\n```\n", "line 1 is a fence of Markdown"),
             ("type: Mesh\nname:\u{a0}default\nlabels: {}\n", "line 2 has a no-break space"),

@@ -67,7 +67,7 @@ mod tests {
     use crate::lease::within;
 
     #[test]
-    fn families_alternate_and_each_turn_begins_with_another_address() {
+    fn address_families_interleave_and_the_first_address_rotates() {
         let [a, b, c, d] = ["[::1]:1", "[::2]:1", "10.0.0.1:1", "10.0.0.2:1"].map(|text| text.parse::<SocketAddr>().unwrap());
         assert_eq!(in_order(vec![a, b, c, d], 0), [a, c, b, d]);
         assert_eq!(in_order(vec![c, d], 3), [d, c]);

@@ -108,7 +108,7 @@ fn app() -> Router {
 }
 
 #[tokio::test]
-async fn both_protocols_are_served_and_the_app_knows_the_peer() {
+async fn http1_and_http2_are_served_with_peer_information() {
     let server = Server::start(app(), Limits::default(), true).await;
     let mut h1 = server.h1().await;
     let answer = h1.send_request(request("/who")).await.unwrap();
@@ -122,7 +122,7 @@ async fn both_protocols_are_served_and_the_app_knows_the_peer() {
 }
 
 #[tokio::test]
-async fn without_alpn_and_in_plaintext_the_first_bytes_decide() {
+async fn protocol_is_sniffed_without_alpn_and_in_plaintext() {
     let server = Server::start(app(), Limits::default(), true).await;
     let stream = TokioIo::new(server.connect(&[]).await);
     let (mut send, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
@@ -154,7 +154,7 @@ fn tokio_stream_of(receiver: mpsc::Receiver<&'static str>) -> impl futures::Stre
 }
 
 #[tokio::test]
-async fn a_stream_is_not_buffered_and_ends_after_the_drain_limit() {
+async fn stream_is_not_buffered_and_ends_after_the_drain_limit() {
     let (app, sender) = streaming();
     let limits = Limits {
         drain_timeout: Duration::from_millis(50),
@@ -175,7 +175,7 @@ async fn a_stream_is_not_buffered_and_ends_after_the_drain_limit() {
 }
 
 #[tokio::test]
-async fn draining_finishes_what_runs_and_takes_nothing_new() {
+async fn draining_finishes_running_requests_and_accepts_no_new_ones() {
     let (app, sender) = streaming();
     let server = Server::start(app, Limits::default(), true).await;
     let (mut h2, connection) = server.h2().await;
@@ -193,7 +193,7 @@ async fn draining_finishes_what_runs_and_takes_nothing_new() {
 }
 
 #[tokio::test]
-async fn who_waits_for_long_is_told_that_the_server_ends() {
+async fn long_running_handler_is_notified_of_shutdown() {
     let (begun, mut begins) = mpsc::channel(1);
     let handler = move |Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>| async move {
         begun.send(()).await.unwrap();
@@ -210,7 +210,7 @@ async fn who_waits_for_long_is_told_that_the_server_ends() {
 }
 
 #[tokio::test]
-async fn a_panic_costs_its_request_only() {
+async fn handler_panic_fails_only_its_request() {
     let server = Server::start(app(), Limits::default(), true).await;
     let (mut h2, _) = server.h2().await;
     let answer = h2.send_request(request("/panic")).await.unwrap();
@@ -276,7 +276,7 @@ async fn peers_that_stop_half_way_through_a_handshake_hold_nobody_up() {
 }
 
 #[tokio::test]
-async fn the_cap_on_connections_holds_and_frees() {
+async fn connection_limit_rejects_extra_connections_until_one_closes() {
     let limits = Limits {
         max_connections: 1,
         ..Limits::default()
@@ -341,7 +341,7 @@ fn every_listener_counts_in_the_same_metrics() {
 }
 
 #[test]
-fn a_kernel_without_ipv6_listens_on_every_address_of_ipv4() {
+fn kernel_without_ipv6_listens_on_every_address_of_ipv4() {
     let (everywhere, local): (SocketAddr, SocketAddr) = ("[::]:5682".parse().unwrap(), "[::1]:5682".parse().unwrap());
     let no_family = std::io::Error::from_raw_os_error(Errno::AFNOSUPPORT.raw_os_error());
     let taken = std::io::Error::from_raw_os_error(Errno::ADDRINUSE.raw_os_error());
@@ -355,7 +355,7 @@ fn a_kernel_without_ipv6_listens_on_every_address_of_ipv4() {
 }
 
 #[tokio::test]
-async fn why_an_address_cannot_be_listened_on_is_said() {
+async fn bind_errors_are_explained() {
     let first = bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let taken = bind(first.local_addr().unwrap()).await.unwrap_err();
     assert_eq!(taken.to_string(), "another process listens there already");
@@ -369,7 +369,7 @@ async fn why_an_address_cannot_be_listened_on_is_said() {
 }
 
 #[tokio::test]
-async fn localhost_reaches_who_listens_everywhere_by_either_family() {
+async fn wildcard_listener_accepts_ipv4_and_ipv6_loopback() {
     for everywhere in ["0.0.0.0:0", "[::]:0"] {
         let listener = bind(everywhere.parse().unwrap()).await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -452,7 +452,7 @@ impl Frames {
 }
 
 #[tokio::test]
-async fn an_answer_waits_for_the_body_that_nobody_reads() {
+async fn response_waits_until_the_unread_body_is_discarded() {
     let server = Server::start(app(), Limits::default(), false).await;
     let mut client = Frames::connect(server.addr).await;
     client.post(1, "/none").await;
@@ -467,7 +467,7 @@ async fn an_answer_waits_for_the_body_that_nobody_reads() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_too_long_is_answered_and_then_reset() {
+async fn body_that_is_too_long_is_answered_and_then_reset() {
     let limits = Limits {
         max_discarded_body: 20_000,
         ..Limits::default()
@@ -482,7 +482,7 @@ async fn a_body_that_is_too_long_is_answered_and_then_reset() {
 }
 
 #[tokio::test]
-async fn a_client_that_waits_for_leave_is_answered_at_once() {
+async fn expect_100_continue_client_gets_the_response_at_once() {
     let server = Server::start(app(), Limits::default(), false).await;
     let mut stream = TcpStream::connect(server.addr).await.unwrap();
     let head = "POST /none HTTP/1.1\r\nhost: x\r\ncontent-length: 1000000\r\nexpect: 100-continue\r\n\r\n";
@@ -493,7 +493,7 @@ async fn a_client_that_waits_for_leave_is_answered_at_once() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_still_read_is_left_alone() {
+async fn body_that_the_handler_still_reads_is_not_discarded() {
     // The handler responds at once and echoes the body as it arrives, like a gRPC stream.
     let app = Router::new().route("/echo", axum::routing::post(|body: Body| async move { body }));
     let server = Server::start(app, Limits::default(), false).await;

@@ -26,7 +26,7 @@ async fn until_cancelled(cancel: CancellationToken) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_of_a_needed_task_stops_the_process() {
+async fn exit_of_a_critical_task_stops_the_process() {
     let tasks = Tasks::new();
     tasks.spawn("other", OnExit::Shutdown, until_cancelled);
     tasks.spawn("needed", OnExit::Shutdown, |_| async {});
@@ -36,7 +36,7 @@ async fn the_end_of_a_needed_task_stops_the_process() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_of_another_task_does_not() {
+async fn exit_of_an_optional_task_does_not_stop_the_process() {
     let tasks = Tasks::new();
     tasks.spawn("may-end", OnExit::Ignore, |_| async {});
     tasks.spawn_fallible("may-fail", OnExit::Ignore, |_| async { Err(std::io::Error::other("no")) });
@@ -46,7 +46,7 @@ async fn the_end_of_another_task_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_stops_the_process_and_is_counted() {
+async fn panic_stops_the_process_and_is_counted() {
     let tasks = Tasks::new();
     tasks.spawn("careless", OnExit::Ignore, |_| async { panic!("index {}", 7) });
     let handle = tasks.clone();
@@ -62,7 +62,7 @@ async fn a_panic_stops_the_process_and_is_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_contained_panic_is_counted_and_stops_nothing() {
+async fn contained_panic_is_counted_and_stops_nothing() {
     let tasks = Tasks::new();
     tasks.spawn("one-peer", OnExit::Contain, |_| async { panic!("bad peer") });
     tasks.idle().await;
@@ -70,7 +70,7 @@ async fn a_contained_panic_is_counted_and_stops_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failure_carries_its_chain() {
+async fn task_failure_reports_its_error_chain() {
     #[derive(Debug, thiserror::Error)]
     #[error("cannot listen")]
     struct Failure(#[source] std::io::Error);
@@ -101,7 +101,7 @@ async fn tasks_that_do_not_end_are_named_after_the_grace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_child_ends_alone_and_with_its_parent() {
+async fn child_group_shuts_down_alone_or_with_its_parent() {
     let tasks = Tasks::new();
     let (first, second) = (tasks.child(), tasks.child());
     first.spawn("first", OnExit::Shutdown, until_cancelled);
@@ -114,7 +114,7 @@ async fn a_child_ends_alone_and_with_its_parent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_that_cancels_its_own_token_harms_no_other() {
+async fn task_that_cancels_its_own_token_harms_no_other() {
     let tasks = Tasks::new();
     tasks.spawn("selfish", OnExit::Ignore, |cancel| async move { cancel.cancel() });
     tasks.idle().await;
@@ -122,7 +122,7 @@ async fn a_task_that_cancels_its_own_token_harms_no_other() {
 }
 
 #[tokio::test]
-async fn a_thread_is_waited_for_and_its_panic_counted() {
+async fn thread_is_waited_for_and_its_panic_counted() {
     let tasks = Tasks::new();
     tasks.spawn_thread("disk-loop", OnExit::Contain, |_| panic!("disk")).unwrap();
     tasks.idle().await;
@@ -130,7 +130,7 @@ async fn a_thread_is_waited_for_and_its_panic_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_signal_stops_and_a_second_one_does_not_wait() {
+async fn first_signal_starts_shutdown_and_second_forces_it() {
     let tasks = Tasks::new();
     tasks.spawn("stuck", OnExit::Ignore, |_| std::future::pending());
     let start = Instant::now();

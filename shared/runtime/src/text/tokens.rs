@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_found_whatever_stands_around_it() {
+    fn token_is_extracted_from_surrounding_text() {
         for text in [
             "ey.J-w.s_g",
             " ey.J-w.s_g \n\n",
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_jwt_is_taken_and_anything_less_is_explained() {
+    fn complete_jwt_is_accepted_and_truncated_one_explained() {
         let token = whole();
         let (half, rest) = token.split_at(64);
         let (front, signature) = token.rsplit_once('.').unwrap();

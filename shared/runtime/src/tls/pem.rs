@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn every_certificate_of_a_file_counts_however_it_was_put_together() {
+    fn every_certificate_is_read_from_an_untidy_pem_file() {
         let (one, two) = (certificate(), certificate());
         let wanted = certificates(&format!("{one}{two}")).unwrap();
         assert_eq!(wanted.len(), 2);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_without_a_word_of_the_parser() {
+    fn pem_errors_are_explained_without_parser_jargon() {
         let good = certificate();
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
         let cut = good.split("-----END").next().unwrap().to_owned();

@@ -97,7 +97,7 @@ mod tests {
     struct Outer(#[source] io::Error);
 
     #[test]
-    fn a_refused_certificate_is_explained_wherever_it_is_in_the_chain() {
+    fn refused_certificate_is_explained_wherever_it_is_in_the_chain() {
         let refused = || io::Error::new(io::ErrorKind::InvalidData, Error::InvalidCertificate(Certificate::UnknownIssuer));
         let errors: [Box<dyn StdError>; 3] = [
             Box::new(refused()),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn another_port_than_was_meant_is_recognised() {
+    fn tls_errors_from_a_wrong_port_are_recognised() {
         let alert = |alert| Outer(io::Error::new(io::ErrorKind::InvalidData, Error::AlertReceived(alert)));
         for (description, wanted, says) in [
             (AlertDescription::NoApplicationProtocol, Cause::Protocol, "is it the right port?"),

@@ -19,7 +19,7 @@ fn load(dir: &Path, names: &[&str], now: OffsetDateTime) -> Result<ServerTls, Er
 }
 
 #[test]
-fn a_first_start_makes_private_keys_and_a_restart_keeps_them() {
+fn first_start_makes_private_keys_and_a_restart_keeps_them() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("tls");
     let first = load(&dir, &["localhost", "127.0.1.1", "::1", "zone.example"], at(NOW)).unwrap();
@@ -36,7 +36,7 @@ fn a_first_start_makes_private_keys_and_a_restart_keeps_them() {
 }
 
 #[test]
-fn a_new_name_or_the_end_near_renews_the_certificate_but_not_the_ca() {
+fn new_name_or_near_expiry_renews_the_certificate_but_not_the_ca() {
     let dir = tempfile::tempdir().unwrap();
     let first = load(dir.path(), &["localhost"], at(NOW)).unwrap();
     let renamed = load(dir.path(), &["localhost", "10.0.0.1"], at(NOW)).unwrap();
@@ -49,7 +49,7 @@ fn a_new_name_or_the_end_near_renews_the_certificate_but_not_the_ca() {
 }
 
 #[test]
-fn a_pair_that_a_crash_left_apart_is_made_anew() {
+fn mismatched_certificate_and_key_are_regenerated() {
     let dir = tempfile::tempdir().unwrap();
     load(dir.path(), &["localhost"], at(NOW)).unwrap();
     let other = tempfile::tempdir().unwrap();
@@ -109,7 +109,7 @@ fn handshake(client: Arc<ClientConfig>, server: Arc<ServerConfig>, name: &'stati
 }
 
 #[test]
-fn the_key_exchange_is_post_quantum_unless_the_peer_lacks_it() {
+fn key_exchange_is_post_quantum_unless_the_peer_lacks_it() {
     use aws_lc_rs::kx_group::{SECP256R1, X25519, X25519MLKEM768};
     let dir = tempfile::tempdir().unwrap();
     let tls = ServerTls::load_or_create(dir.path(), &sans(&["localhost"])).unwrap();
@@ -144,7 +144,7 @@ fn the_key_exchange_is_post_quantum_unless_the_peer_lacks_it() {
 
 /// A client must accept a third-party server whose certificate is itself the trusted CA. `openssl req -x509` creates such certificates.
 #[test]
-fn a_server_of_others_may_have_the_given_certificate_itself() {
+fn third_party_server_may_present_the_trusted_ca_itself() {
     let mut params = rcgen::CertificateParams::new(sans(&["sso.example"])).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let key = rcgen::KeyPair::generate().unwrap();
@@ -187,7 +187,7 @@ fn files_of_the_operator_are_used_as_they_are() {
 }
 
 #[test]
-fn files_are_read_as_they_are_meant_and_a_wrong_one_is_named() {
+fn operator_files_load_and_an_invalid_one_is_named() {
     let dir = tempfile::tempdir().unwrap();
     ServerTls::load_or_create(dir.path(), &sans(&["localhost"])).unwrap();
     let file = |name: &str| dir.path().join(name);
@@ -253,7 +253,7 @@ fn no_ca_of_a_bundle_is_lost() {
 /// The error for an expired operator-provided certificate must name the file and the remedy. This happens when a node restarts after a long
 /// downtime.
 #[test]
-fn an_expired_file_of_the_operator_is_named_with_the_way_out() {
+fn expired_operator_certificate_error_names_file_and_remedy() {
     let dir = tempfile::tempdir().unwrap();
     load(dir.path(), &["localhost"], OffsetDateTime::now_utc() - Span::days(366)).unwrap();
     let file = |name: &str| dir.path().join(name);
@@ -265,7 +265,7 @@ fn an_expired_file_of_the_operator_is_named_with_the_way_out() {
 }
 
 #[test]
-fn a_running_server_takes_up_the_renewed_certificate() {
+fn running_server_uses_the_renewed_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let tls = load(dir.path(), &["localhost"], at(NOW)).unwrap();
     let config = tls.server_config(&["h2"]);
@@ -277,7 +277,7 @@ fn a_running_server_takes_up_the_renewed_certificate() {
 }
 
 #[test]
-fn local_names_can_be_certified() {
+fn server_certificate_can_be_issued_for_local_names() {
     let dir = tempfile::tempdir().unwrap();
     let names = local_names();
     assert!(names.contains(&"localhost".to_owned()));

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_given_certificate_itself_is_believed_for_its_name_and_time() {
+    fn pinned_certificate_is_trusted_within_its_name_and_validity() {
         let (ca, _) = authority("kuma.example");
         let now = UnixTime::now();
         assert_eq!(check(&ca, ca.der(), "kuma.example", now), Ok(()));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn another_certificate_must_be_signed_and_be_no_ca() {
+    fn unpinned_certificate_must_be_ca_signed_and_not_a_ca() {
         let (ca, issuer) = authority("kuma.example");
         let now = UnixTime::now();
         let key = KeyPair::generate().unwrap();
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_may_have_the_name_of_another_that_passes_on_to_it() {
+    fn server_may_present_the_name_of_a_node_that_forwards_to_it() {
         let (ca, issuer) = authority("kuma.example");
         let names = |names: &[&str]| names.iter().map(|name| ServerName::try_from((*name).to_owned()).unwrap()).collect();
         let verifier = |others: &[&str]| server_verifier_of(ca.pem().as_bytes(), names(others)).unwrap();

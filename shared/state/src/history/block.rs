@@ -220,7 +220,7 @@ mod tests {
 
     /// A golden test of the block encoding. Blocks that any earlier version of Ursa wrote must stay readable.
     #[test]
-    fn golden_change() {
+    fn packed_change_matches_its_golden_bytes() {
         let change = PackedChange {
             kind: "Mesh",
             mesh: "",

@@ -231,7 +231,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn the_past_is_what_it_was(script in prop::collection::vec(arb_command(), 1..50)) {
+    fn past_views_match_a_reference_model(script in prop::collection::vec(arb_command(), 1..50)) {
         let (model, state) = play(&script, &mut |_, _| ());
         compare(&model, &state)?;
     }
@@ -272,7 +272,7 @@ proptest! {
 
     /// Retention by count and age removes the oldest revisions, and no more than requested.
     #[test]
-    fn retention(script in prop::collection::vec(arb_command(), 1..50), revisions in 1..20u64, age in 0..30u64) {
+    fn retention_removes_only_the_oldest_revisions(script in prop::collection::vec(arb_command(), 1..50), revisions in 1..20u64, age in 0..30u64) {
         let (model, state) = play(&script, &mut |_, _| ());
         let past = state.view().past();
         let kept = |floor: Revision| model.states.iter().filter(|(r, ..)| *r > floor).count() as u64;
@@ -286,7 +286,7 @@ proptest! {
     }
 
     #[test]
-    fn the_revision_at_a_time(script in prop::collection::vec(arb_command(), 1..50), time in 0..25u64) {
+    fn revision_is_found_by_timestamp(script in prop::collection::vec(arb_command(), 1..50), time in 0..25u64) {
         let (model, state) = play(&script, &mut |_, _| ());
         let past = state.view().past();
         let known = model.states.iter().filter(|(r, ..)| *r > past.oldest());
@@ -296,7 +296,7 @@ proptest! {
 }
 
 #[test]
-fn age_takes_what_is_old_but_never_the_newest_thousand() {
+fn age_retention_keeps_the_newest_thousand_revisions() {
     let mut state = State::default();
     for index in 1..=3_000 {
         let put = Put {
@@ -322,7 +322,7 @@ fn age_takes_what_is_old_but_never_the_newest_thousand() {
 }
 
 #[test]
-fn too_many_bytes_are_forgotten_whatever_the_retention() {
+fn byte_limit_overrides_the_retention_settings() {
     let mut state = small();
     state.view.history.window.bytes = 4_000;
     for index in 2..200 {

@@ -73,7 +73,7 @@ fn replicate(from: (u64, &Observed), to: &Observed, follower: &mut Follower) -> 
 }
 
 #[test]
-fn a_holder_sends_a_full_copy_and_then_what_changed() {
+fn holder_sends_a_full_copy_and_then_deltas() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1), put("east", "b", 1)]);
@@ -98,7 +98,7 @@ fn a_holder_sends_a_full_copy_and_then_what_changed() {
 }
 
 #[test]
-fn the_newer_stream_wins_and_the_late_words_of_the_older_are_lost() {
+fn newer_stream_wins_and_late_writes_of_the_older_are_dropped() {
     let ((one, first), (two, second)) = (node(1), node(2));
     first.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
@@ -121,7 +121,7 @@ fn the_newer_stream_wins_and_the_late_words_of_the_older_are_lost() {
 }
 
 #[test]
-fn a_clock_that_is_behind_does_not_lose_what_the_zone_says() {
+fn takeover_by_a_node_with_a_slow_clock_loses_no_updates() {
     let ((one, first), (two, second)) = (node(1), node(2));
     first.claim("east", 1_000);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
@@ -142,7 +142,7 @@ fn a_clock_that_is_behind_does_not_lose_what_the_zone_says() {
 }
 
 #[test]
-fn who_is_too_far_behind_gets_a_full_copy() {
+fn follower_too_far_behind_gets_a_full_copy() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 0)]);
@@ -159,7 +159,7 @@ fn who_is_too_far_behind_gets_a_full_copy() {
 }
 
 #[test]
-fn a_delta_on_something_else_is_a_gap() {
+fn delta_on_a_missing_base_is_a_gap() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
@@ -172,7 +172,7 @@ fn a_delta_on_something_else_is_a_gap() {
 }
 
 #[test]
-fn a_deleted_zone_goes_everywhere_and_may_come_again() {
+fn zone_deletion_replicates_and_the_zone_can_return() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
@@ -191,7 +191,7 @@ fn a_deleted_zone_goes_everywhere_and_may_come_again() {
 }
 
 #[test]
-fn a_late_drop_does_not_take_what_came_after_it() {
+fn late_drop_keeps_newer_data() {
     let ((one, first), (two, second)) = (node(1), node(2));
     first.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
@@ -209,7 +209,7 @@ fn a_late_drop_does_not_take_what_came_after_it() {
 }
 
 #[test]
-fn a_delta_of_another_line_is_a_gap() {
+fn delta_from_another_stream_is_a_gap() {
     let ((one, first), (two, second), (three, _)) = (node(1), node(2), node(3));
     first.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
@@ -228,7 +228,7 @@ fn a_delta_of_another_line_is_a_gap() {
 }
 
 #[test]
-fn what_no_zone_owns_stays_here() {
+fn resources_without_a_zone_are_not_replicated() {
     let ((one, _), (two, _)) = (node(1), node(2));
     let mine = Observation::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "mine").unwrap(),
@@ -243,7 +243,7 @@ fn what_no_zone_owns_stays_here() {
 }
 
 #[test]
-fn a_zone_that_nobody_sees_is_shown_offline_with_its_proxies() {
+fn zone_held_by_no_node_is_shown_offline_with_its_proxies() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     let open = json!({ "subscriptions": [{ "id": "1", "connectTime": "2026-01-31T12:00:00Z" }] });
@@ -472,7 +472,7 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
     #[test]
-    fn all_nodes_end_with_what_the_newest_stream_said(script in prop::collection::vec(step(), 1..120)) {
+    fn all_nodes_converge_on_the_newest_stream(script in prop::collection::vec(step(), 1..120)) {
         let mut world = World::new();
         for step in script {
             world.play(step);
@@ -507,7 +507,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn the_changes_of_a_kind_lead_from_one_view_to_the_next(first in prop::collection::vec((0..8_u8, 0..3_u32), 0..10), then in prop::collection::vec((0..8_u8, 0..3_u32), 0..10)) {
+    fn changes_of_a_kind_transform_one_view_into_the_next(first in prop::collection::vec((0..8_u8, 0..3_u32), 0..10), then in prop::collection::vec((0..8_u8, 0..3_u32), 0..10)) {
         let observed = Observed::default();
         let play = |script: Vec<(u8, u32)>| {
             let steps = script.into_iter().map(|(name, value)| match value {
@@ -532,7 +532,7 @@ proptest! {
 }
 
 #[test]
-fn a_change_in_one_zone_leaves_what_is_shown_of_the_others() {
+fn change_in_one_zone_does_not_recompute_the_others() {
     let (one, claims) = node(1);
     let stream = |end: Option<&str>| json!({"subscriptions": [{"connectTime": "2030-01-01T00:00:00Z", "disconnectTime": end}]});
     let ended = Some("2030-01-02T00:00:00Z");
@@ -557,7 +557,7 @@ fn a_change_in_one_zone_leaves_what_is_shown_of_the_others() {
 }
 
 #[test]
-fn a_reader_gets_only_the_changed_keys_or_learns_that_they_are_unknown() {
+fn reader_gets_only_the_changed_keys_or_learns_that_they_are_unknown() {
     let claims = Claims::default();
     claims.claim("east", 1);
     for observed in [Observed::default(), Observed::of_node(1, Arc::new(claims))] {

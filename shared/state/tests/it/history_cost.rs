@@ -40,7 +40,7 @@ fn put(n: u64, value: u64) -> Op {
 
 #[test]
 #[ignore = "a measurement of a minute and a GiB"]
-fn memory_restart_and_reads() {
+fn measure_memory_restart_and_reads_of_a_long_history() {
     let mut state = State::default();
     let mut index = 1;
     let mut run = |state: &mut State, ops: Vec<Op>| {

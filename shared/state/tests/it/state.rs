@@ -55,7 +55,7 @@ impl Node {
 }
 
 #[test]
-fn a_bad_op_rejects_an_atomic_set_whole_and_only_itself_otherwise() {
+fn failing_op_rejects_an_atomic_changeset_but_only_itself_otherwise() {
     let mut node = Node::new();
     let service = key(Kind::MeshService, "default", "a");
     let ops = || vec![mesh("default"), put(service.clone(), 1, Expect::Version(3))];
@@ -73,7 +73,7 @@ fn a_bad_op_rejects_an_atomic_set_whole_and_only_itself_otherwise() {
 }
 
 #[test]
-fn a_retry_gets_the_first_result_and_changes_nothing() {
+fn retry_gets_the_first_result_and_changes_nothing() {
     let mut node = Node::new();
     let set = Changeset::atomic(RequestId(5), Timestamp(1), vec![put(key(Kind::Mesh, "", "m"), 1, Expect::Absent)]);
     let first = node.run(Command::Change(set.clone()));
@@ -83,7 +83,7 @@ fn a_retry_gets_the_first_result_and_changes_nothing() {
 }
 
 #[test]
-fn deleting_an_owner_takes_everything_below_it() {
+fn deleting_an_owner_cascades_to_its_dependents() {
     let mut node = Node::new();
     let address = Put {
         owner: Some(key(Kind::Dataplane, "m", "ingress")),
@@ -125,14 +125,14 @@ fn bare(key: ResourceKey) -> Put {
 }
 
 #[test]
-fn an_owner_must_exist_also_within_the_set() {
+fn put_with_a_missing_owner_is_rejected() {
     let mut node = Node::new();
     let orphan = node.atomic(vec![put(key(Kind::Secret, "none", "s"), 1, Expect::Any)]);
     assert!(matches!(orphan.rejected, Some((0, OpError::OwnerMissing(_)))));
 }
 
 #[test]
-fn versions_count_and_status_stays_unless_given() {
+fn update_increments_the_version_and_keeps_an_omitted_status() {
     let mut node = Node::new();
     let k = key(Kind::Mesh, "", "m");
     node.atomic(vec![Op::Put(Put {
@@ -150,7 +150,7 @@ fn versions_count_and_status_stays_unless_given() {
 }
 
 #[test]
-fn the_same_content_again_is_no_revision() {
+fn identical_write_creates_no_revision() {
     let mut node = Node::new();
     let first = node.atomic(vec![mesh("m")]);
     let again = node.atomic(vec![mesh("m")]);
@@ -158,7 +158,7 @@ fn the_same_content_again_is_no_revision() {
 }
 
 #[test]
-fn time_never_goes_back() {
+fn timestamps_never_decrease() {
     let mut node = Node::new();
     node.run(Command::Change(Changeset::atomic(RequestId(1), Timestamp(500), vec![mesh("a")])));
     node.run(Command::Change(Changeset::atomic(RequestId(2), Timestamp(100), vec![mesh("b")])));
@@ -166,7 +166,7 @@ fn time_never_goes_back() {
 }
 
 #[test]
-fn a_global_revision_moves_even_without_ops() {
+fn empty_changeset_still_advances_the_global_revision() {
     let mut node = Node::new();
     let mark = GlobalRevision {
         history: HistoryId(9),
@@ -181,7 +181,7 @@ fn a_global_revision_moves_even_without_ops() {
 }
 
 #[test]
-fn an_earlier_picture_knows_its_global_revision() {
+fn past_view_has_its_global_revision() {
     let mut node = Node::new();
     let mark = |revision| GlobalRevision {
         history: HistoryId(9),
@@ -209,7 +209,7 @@ fn an_earlier_picture_knows_its_global_revision() {
 
 /// A retried request is still recognized after more than `MIN_REQUESTS` other requests have been committed.
 #[test]
-fn a_request_that_is_sent_again_is_known_after_many_others_and_after_a_restart() {
+fn request_that_is_sent_again_is_known_after_many_others_and_after_a_restart() {
     let mut node = Node::new();
     let first = node.atomic(vec![mesh("m")]);
     let repeat = Changeset::atomic(RequestId(1_001), Timestamp(1), vec![mesh("m")]);
@@ -237,7 +237,7 @@ fn a_request_that_is_sent_again_is_known_after_many_others_and_after_a_restart()
 }
 
 #[test]
-fn below_the_floor_the_oldest_revision_is_named() {
+fn compacted_revision_error_names_the_oldest_available() {
     let mut node = Node::new();
     for i in 0..5 {
         node.atomic(vec![mesh(&format!("m{i}"))]);
@@ -250,7 +250,7 @@ fn below_the_floor_the_oldest_revision_is_named() {
 }
 
 #[test]
-fn a_snapshot_of_another_format_is_refused() {
+fn snapshot_of_another_format_is_refused() {
     let mut bytes = Vec::new();
     State::default().write_snapshot(&mut bytes).unwrap();
     bytes[8] = 99;
@@ -264,7 +264,7 @@ fn a_snapshot_of_another_format_is_refused() {
 
 /// A snapshot that the first version wrote. It must always stay readable.
 #[test]
-fn a_snapshot_of_the_first_format_is_read() {
+fn snapshot_of_the_first_format_is_read() {
     let object = r#"{"key":{"kind":"Mesh","name":"m"},"spec":{"value":2},"created":5,"modified":6,"version":2,"create_revision":2,"mod_revision":3}"#;
     let before = object
         .replace("\"value\":2", "\"value\":1")
@@ -329,7 +329,7 @@ proptest! {
 
     /// Replay from any snapshot gives the same state, byte for byte. Every retained revision can be read with its original content.
     #[test]
-    fn replicas_agree_and_history_is_true(script in prop::collection::vec(arb_command(), 1..40), cut in 0..40usize) {
+    fn replay_from_any_snapshot_gives_the_same_state_and_history(script in prop::collection::vec(arb_command(), 1..40), cut in 0..40usize) {
         let mut node = Node::new();
         let mut pictures: Vec<View> = Vec::new();
         let mut replica = None;
@@ -364,7 +364,7 @@ proptest! {
 
     /// The changes between two views, applied to the older one, give the newer one.
     #[test]
-    fn a_watcher_sees_everything(script in prop::collection::vec(arb_command(), 1..30)) {
+    fn changes_between_views_reproduce_the_newer_view(script in prop::collection::vec(arb_command(), 1..30)) {
         let mut node = Node::new();
         let mut seen = std::collections::BTreeMap::new();
         let mut at = 0;

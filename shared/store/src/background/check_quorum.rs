@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_without_answers_is_muted_after_a_lease_and_a_half() {
+    fn leader_without_answers_is_muted_after_a_lease_and_a_half() {
         let mut leader = Leader::elected();
         let after = leader.until(Action::Mute, false);
         assert!(
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_the_process_does_not_mute_the_leader() {
+    fn pause_of_the_process_does_not_mute_the_leader() {
         let mut leader = Leader::elected();
         for pause in [1, 10, 3600] {
             leader.now += Duration::from_secs(pause);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_stays_muted_until_the_others_could_elect_another() {
+    fn leader_stays_muted_until_the_others_could_elect_another() {
         let mut leader = Leader::elected();
         leader.until(Action::Mute, true);
         let timings = Timings::default();
@@ -226,7 +226,7 @@ mod tests {
     /// would be suspended again at every tick. If that node also has the longest log, no other node could be elected, and the group would
     /// have no working leader.
     #[test]
-    fn an_unmuted_leader_gets_time_for_an_answer() {
+    fn unmuted_leader_gets_time_for_an_answer() {
         let mut leader = Leader::elected();
         for _ in 0..3 {
             leader.until(Action::Mute, false);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn another_leader_ends_the_muting_and_answers_prevent_it() {
+    fn leader_is_unmuted_by_a_new_leader_and_not_muted_while_acknowledged() {
         let mut leader = Leader::elected();
         leader.until(Action::Mute, false);
         assert_eq!(leader.tick(false, false), Action::Unmute);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_handed_over_is_unmuted_only_now_and_then() {
+    fn leader_that_handed_over_is_unmuted_only_now_and_then() {
         let mut leader = Leader::elected();
         let mut silent = 0;
         for _ in 0..200 {

@@ -72,7 +72,7 @@ mod tests {
     const PERIOD: Duration = Duration::from_millis(80);
 
     #[test]
-    fn a_follower_has_its_clock_before_its_election_timeout() {
+    fn follower_clock_resumes_before_its_election_timeout() {
         let next = |silence| Clock::new(PERIOD).next(Role::Other { silence });
         assert_eq!(next(Some(PERIOD)), Action::Stop);
         assert_eq!(next(Some(PERIOD * 2)), Action::Run, "the next look would be at the timeout");
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_idle_leader_that_is_answered_does_without_it() {
+    fn only_an_idle_acknowledged_leader_stops_its_clock() {
         let mut clock = Clock::new(PERIOD);
         let mut next = |last_entry, unanswered| {
             let last_entry = Some(last_entry);

@@ -190,7 +190,7 @@ mod tests {
     use crate::disk::{SimDisk, read_file};
 
     #[test]
-    fn what_is_written_is_seen_here_and_nowhere_else() {
+    fn overlay_disk_writes_never_reach_the_underlying_disk() {
         let below = SimDisk::new(1);
         let dir = Path::new("/d");
         below.create_dir(dir).unwrap();

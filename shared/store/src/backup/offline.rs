@@ -3,7 +3,7 @@
 //!
 //! The switch happens in a single atomic rename. Before the rename the folder belongs to the old history, and after it to the new one. The
 //! remaining steps are done here or when the store is next opened. So a power loss at any step leaves either the old folder or the new one
-//! (`a_recovered_node_is_the_old_one_or_the_new_one_whenever_the_power_goes` in `backup/tests.rs`).
+//! (`recovery_is_atomic_under_power_loss` in `backup/tests.rs`).
 //!
 //! The revisions of the new history start far above the old ones, and the state records which history it came from
 //! ([`ursa_state::HistoryOrigin`]). Nodes and folders of the old history are rejected because of their history id. If a zone has resources

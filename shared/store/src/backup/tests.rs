@@ -53,7 +53,7 @@ fn refused<T>(result: Result<T, Error>) -> Error {
 }
 
 #[tokio::test]
-async fn a_backup_holds_everything_at_one_revision() {
+async fn backup_holds_everything_at_one_revision() {
     let identity = Identity::generate().unwrap();
     let (store, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
@@ -75,7 +75,7 @@ async fn a_backup_holds_everything_at_one_revision() {
 }
 
 #[tokio::test]
-async fn a_backup_that_was_cut_anywhere_or_changed_is_refused() {
+async fn backup_that_was_cut_anywhere_or_changed_is_refused() {
     let identity = Identity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     for len in (0..file.len()).step_by(7).chain(file.len() - 60..file.len()) {
@@ -103,7 +103,7 @@ fn sealed(identity: &Identity, content: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn what_is_wrong_inside_is_named() {
+async fn corrupt_or_newer_backup_gives_a_specific_error() {
     let identity = Identity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let mut inside = Vec::new();
@@ -150,7 +150,7 @@ async fn restored(disk: &SimDisk, head: &Head, state: &State) -> Result<(History
 }
 
 #[tokio::test]
-async fn a_restored_node_goes_on_in_a_history_of_its_own() {
+async fn restored_node_starts_a_new_history() {
     let identity = Identity::generate().unwrap();
     let (old, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
@@ -184,7 +184,7 @@ async fn a_restored_node_goes_on_in_a_history_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_backup_of_a_newer_feature_level_is_refused() {
+async fn backup_of_a_newer_feature_level_is_refused() {
     let identity = Identity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
@@ -205,7 +205,7 @@ async fn a_backup_of_a_newer_feature_level_is_refused() {
 }
 
 #[tokio::test]
-async fn a_restore_that_is_cut_short_is_never_taken_for_a_node() {
+async fn interrupted_restore_never_opens_as_a_node() {
     let identity = Identity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
@@ -252,7 +252,7 @@ async fn surveyed(disk: &SimDisk) -> Survey {
 }
 
 #[tokio::test]
-async fn looking_changes_nothing_and_tells_what_is_there() {
+async fn folder_inspection_is_read_only_and_reports_the_contents() {
     let (disk, history, revision) = survivor(1).await;
     let before = |dir: &str| disk.files(Path::new(dir)).unwrap();
     let files = ["/node", "/node/log", "/node/snapshots"].map(before);
@@ -272,7 +272,7 @@ async fn looking_changes_nothing_and_tells_what_is_there() {
 }
 
 #[tokio::test]
-async fn the_one_with_the_newest_entry_is_the_best() {
+async fn node_with_the_newest_log_entry_is_best_for_recovery() {
     let (disk, ..) = survivor(1).await;
     let mine = surveyed(&disk).await;
     let other = |change: fn(&mut Survey)| {
@@ -294,7 +294,7 @@ async fn the_one_with_the_newest_entry_is_the_best() {
 }
 
 #[tokio::test]
-async fn a_recovered_node_is_the_old_one_or_the_new_one_whenever_the_power_goes() {
+async fn recovery_is_atomic_under_power_loss() {
     let mut seen = [0; 2];
     for seed in 0..300 {
         let (disk, old, revision) = survivor(seed).await;
@@ -326,7 +326,7 @@ async fn a_recovered_node_is_the_old_one_or_the_new_one_whenever_the_power_goes(
 }
 
 #[tokio::test]
-async fn a_recovered_folder_is_another_folder_and_has_two_generations() {
+async fn recovered_folder_has_a_new_id_and_two_snapshots() {
     let (disk, ..) = survivor(1).await;
     let folder = |disk: &SimDisk| -> serde_json::Value {
         let bytes = disk.files(Path::new(DIR)).unwrap().remove("node.json").unwrap();
@@ -358,7 +358,7 @@ fn end_of_log(disk: &SimDisk) -> (PathBuf, usize) {
 }
 
 #[tokio::test]
-async fn a_folder_whose_log_was_cut_short_can_only_be_recovered() {
+async fn folder_whose_log_was_cut_short_can_only_be_recovered() {
     let disk = SimDisk::new(5);
     let store = on_disk(&disk, &Tasks::new()).await.unwrap();
     for n in 1..40 {
@@ -381,7 +381,7 @@ async fn a_folder_whose_log_was_cut_short_can_only_be_recovered() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_ahead_of_the_log_counts() {
+async fn inspection_uses_a_snapshot_that_is_ahead_of_the_log() {
     let disk = SimDisk::new(6);
     let store = on_disk(&disk, &Tasks::new()).await.unwrap();
     put(&store, "a", 1).await.unwrap();
@@ -414,7 +414,7 @@ async fn a_snapshot_that_is_ahead_of_the_log_counts() {
 }
 
 #[tokio::test]
-async fn what_is_made_of_a_state_is_closed_to_programs_that_do_not_know_its_level() {
+async fn restored_and_recovered_folders_record_their_feature_level() {
     let identity = Identity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
@@ -441,7 +441,7 @@ async fn what_is_made_of_a_state_is_closed_to_programs_that_do_not_know_its_leve
 }
 
 #[tokio::test]
-async fn a_head_that_leaves_nothing_to_come_is_refused() {
+async fn backup_header_with_the_maximum_term_is_rejected() {
     let identity = Identity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let mut head = opened(&identity, &file).unwrap().head;
@@ -453,7 +453,7 @@ async fn a_head_that_leaves_nothing_to_come_is_refused() {
 }
 
 #[tokio::test]
-async fn no_bytes_make_it_panic() {
+async fn corrupted_backups_never_panic() {
     use rand::{RngExt, SeedableRng};
     let identity = Identity::generate().unwrap();
     let mut random = rand::rngs::StdRng::seed_from_u64(1);
@@ -500,10 +500,11 @@ fn most_memory() -> u64 {
         / 1024
 }
 
-/// Measures a backup and a restore of 100,000 resources: `cargo test -p ursa-store --lib -- --ignored --nocapture a_hundred_thousand`.
+/// Measures a backup and a restore of 100,000 resources:
+/// `cargo test -p ursa-store --lib -- --ignored --nocapture measure_backup_and_restore`.
 #[tokio::test]
 #[ignore = "measures, and takes a while"]
-async fn a_hundred_thousand_resources() {
+async fn measure_backup_and_restore_of_100_000_resources() {
     let mut state = State::default();
     state.apply(1, &ursa_state::Command::Init { history: HistoryId(1) });
     for n in 0..1000 {

@@ -30,7 +30,7 @@ async fn count(local: &Local) -> usize {
 
 /// After a clean close, or within the same boot, the database is complete. Otherwise its intact values are kept, and `emptied` reports the possible loss.
 #[tokio::test]
-async fn a_restart_keeps_everything_and_tells_of_doubts() {
+async fn restart_keeps_all_rows_and_flags_possible_loss() {
     for (clean, boot, whole) in [
         (true, "boot-1", true),
         (true, "boot-2", true),
@@ -68,7 +68,7 @@ async fn a_restart_keeps_everything_and_tells_of_doubts() {
 }
 
 #[tokio::test]
-async fn any_damage_costs_the_content_and_nothing_else() {
+async fn corruption_loses_rows_but_the_database_still_opens() {
     let mut rng = StdRng::seed_from_u64(3);
     let mut noticed = 0;
     for round in 0..40 {
@@ -112,7 +112,7 @@ async fn any_damage_costs_the_content_and_nothing_else() {
 
 /// If the database cannot be created at startup, `reopen` creates it once the obstacle is gone.
 #[tokio::test]
-async fn one_that_cannot_be_made_is_made_later() {
+async fn failed_database_creation_is_retried_on_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let at = dir.path().join("local");
     std::fs::write(&at, "in the way").unwrap();
@@ -125,7 +125,7 @@ async fn one_that_cannot_be_made_is_made_later() {
 }
 
 #[tokio::test]
-async fn lasting_rows_among_short_lived_ones_do_not_fill_the_disk() {
+async fn database_stays_small_with_mixed_long_and_short_lived_rows() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
     for round in 0..60 {
@@ -150,7 +150,7 @@ async fn lasting_rows_among_short_lived_ones_do_not_fill_the_disk() {
 }
 
 #[tokio::test]
-async fn a_copy_that_a_crash_left_empty_does_not_replace_the_database() {
+async fn copy_that_a_crash_left_empty_does_not_replace_the_database() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
     put(&local, 0..40).await;
@@ -189,7 +189,7 @@ fn names(events: &[Event]) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn what_happens_again_is_one_event_that_moves_to_the_newest_end() {
+async fn repeated_event_is_merged_and_moves_to_the_front() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
     let refused = || report(Reason::ProxyRefused, "a", "no token");
@@ -226,7 +226,7 @@ async fn what_happens_again_is_one_event_that_moves_to_the_newest_end() {
 }
 
 #[tokio::test]
-async fn the_oldest_are_forgotten_by_size_and_by_age() {
+async fn oldest_events_are_evicted_by_size_and_by_age() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
     let small = Retention { max_bytes: 20_000, ..KEEP };
@@ -283,7 +283,7 @@ async fn events_that_return_after_their_deletion_stay_within_the_limit() {
 }
 
 #[tokio::test]
-async fn it_says_up_to_which_revision_changes_were_told() {
+async fn event_log_tracks_the_last_reported_revision() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
     let log = keep(&local, KEEP, [report(Reason::ProxyConnected, "a", "").at_revision(90)]).await;
@@ -295,7 +295,7 @@ async fn it_says_up_to_which_revision_changes_were_told() {
 
 /// Reporters never wait for a disk: events that cannot be stored are counted, and their number is reported once there is space.
 #[tokio::test]
-async fn what_is_lost_is_told() {
+async fn dropped_events_are_counted_and_reported() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
     let log = EventLog::new(local.clone(), 7, KEEP);

@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_follow_each_other() {
+    fn push_rejects_index_gaps_and_falling_terms() {
         let mut memory = filled(0..=4);
         assert_eq!((memory.last(), memory.range()), (Some(id(1, 4)), 0..5));
         assert!(memory.push(id(1, 6), 1, None, None).is_err());
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn truncate_and_purge() {
+    fn truncate_and_purge_adjust_the_index_range() {
         let mut memory = filled(0..=9);
         memory.truncate_after(Some(id(1, 7)));
         assert_eq!(memory.range(), 0..8);
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_log_can_be_truncated() {
+    fn whole_log_can_be_truncated() {
         let mut memory = filled(0..=9);
         memory.truncate_after(None);
         assert_eq!((memory.range(), memory.last()), (0..0, None));
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn at_open_the_base_may_be_ahead_of_what_is_known_to_be_purged() {
+    fn log_opens_with_a_base_ahead_of_the_purge_marker() {
         // Simulate the replay at startup: the files with the entries up to 10 were deleted, but the purge record that allowed the deletion
         // has not been read yet.
         let mut memory: Memory<()> = Memory::new(Some(id(1, 10)), 0);

@@ -313,7 +313,7 @@ mod tests {
 
     /// Checks the exact bytes of a record, which later versions must still be able to read. Change this test only together with `VERSION`.
     #[test]
-    fn golden_bytes() {
+    fn record_matches_its_golden_bytes() {
         let mut file = Vec::new();
         encode(&mut file, 1, 0, 0, &Content::Entry(ID, b"x"));
         let hex: String = file.iter().map(|b| format!("{b:02x}")).collect();
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_valid_only_where_it_was_written() {
+    fn record_checksum_is_bound_to_its_segment_and_offset() {
         let mut file = vec![0; 24];
         encode(&mut file, 1, 0, 0, &Content::Close);
         assert!(decode(&file, 1, 24).is_ok());
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_layouts_are_named() {
+    fn newer_record_version_or_kind_is_named_in_the_error() {
         let reseal = |change: fn(&mut Vec<u8>)| {
             let mut file = Vec::new();
             encode(&mut file, 1, 0, 0, &Content::Close);

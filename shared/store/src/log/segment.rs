@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_numbers() {
+    fn segment_file_names_map_to_numbers() {
         let path = path(Path::new("/log"), 42);
         assert_eq!(path.to_str().unwrap(), "/log/00000000000000000042.log");
         assert_eq!(number("00000000000000000042.log"), Some(42));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_tell_what_is_wrong() {
+    fn header_check_detects_wrong_number_damage_and_newer_format() {
         assert_eq!(check_header(&header(7, true), 7), Header::Good);
         let good = header(7, false);
         assert_eq!(check_header(&good, 7), Header::Good);
@@ -194,7 +194,7 @@ mod tests {
     /// Checks the exact bytes at the start of a log file, which later versions must still be able to read. Change this test only together
     /// with `FORMAT`.
     #[test]
-    fn golden_head() {
+    fn segment_head_matches_its_golden_bytes() {
         let id = |term, index| Some(EntryId { term, index });
         let head = Head {
             previous_len: Some(300),

@@ -443,7 +443,7 @@ fn cut_swapped_and_missing_files_are_noticed() {
 
 /// A failed sync can undo the trimming of a file, which leaves preallocated zeros behind its last record.
 #[test]
-fn zeros_behind_a_whole_file_are_no_damage_but_a_lost_record_is() {
+fn trailing_zeros_are_valid_but_a_zeroed_record_is_damage() {
     let (disk, model) = closed_log(1);
     let (path, bytes) = files(&disk).swap_remove(0);
     disk.damage(&path, |bytes| bytes.resize(bytes.len() + 600, 0)).unwrap();
@@ -471,7 +471,7 @@ fn proven(bytes: &[u8], seq: u64) -> u64 {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_the_log_goes_on() {
+fn torn_tail_is_cut_and_the_log_goes_on() {
     for torn in [
         &[0_u8; 40][..],
         &record::MAGIC,
@@ -491,7 +491,7 @@ fn a_torn_tail_is_cut_and_the_log_goes_on() {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name() {
+fn newer_format_is_refused_by_name() {
     let (disk, _) = closed_log(1);
     let (newest, _) = files(&disk).pop().unwrap();
     disk.damage(&newest, |bytes| {
@@ -518,7 +518,7 @@ fn a_newer_format_is_refused_by_name() {
 }
 
 #[test]
-fn purging_removes_whole_files_and_survives() {
+fn purge_removes_whole_segments_and_survives_power_loss() {
     let (disk, _) = closed_log(0);
     let before = files(&disk).len();
     let log = open(&disk).unwrap();
@@ -540,7 +540,7 @@ fn purging_removes_whole_files_and_survives() {
 }
 
 #[test]
-fn a_hole_is_refused_and_changes_nothing() {
+fn append_with_an_index_gap_is_rejected() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     let append = |entries| now(log.append(entries, Box::new(|result| result.unwrap())));

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_lacks_committed_entries_is_refused() {
+    fn member_that_lacks_committed_entries_is_refused() {
         let acked = AckedIndexes::default();
         acked.ack(3, instance_id(1), VOTE, id(2, 9), Some(id(2, 7)));
         // The process that acknowledged the entries is accepted, although it started with an empty log. It received the entries after its
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_of_other_members_count() {
+    fn acknowledged_indexes_are_learned_from_other_members() {
         let teller = AckedIndexes::default();
         teller.ack(3, instance_id(1), VOTE, id(2, 9), Some(id(2, 9)));
         let acked = AckedIndexes::default();
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_found_short_is_refused_until_it_restarts() {
+    fn member_with_a_truncated_log_is_rejected_until_it_restarts() {
         let acked = AckedIndexes::default();
         let refusal = short(9, Some(4)).unwrap_err();
         acked.lacks(3, instance_id(1), refusal.clone());

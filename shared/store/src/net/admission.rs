@@ -189,14 +189,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_waits_enters_only_where_enough_others_noted_it() {
+    fn waiting_node_is_admitted_only_when_enough_members_recorded_it() {
         let noted = |ids: &[u64]| ids.iter().map(|id| (*id, false)).collect();
         assert!(!may_enter(3, &noted(&[1]), false) && may_enter(3, &noted(&[1, 2]), false));
         assert!(may_enter(3, &noted(&[1]), true) && !may_enter(1, &noted(&[]), false));
     }
 
     #[test]
-    fn a_majority_founds_and_enough_others_must_know_a_late_one() {
+    fn bootstrap_needs_a_majority_and_a_late_node_enough_witnesses() {
         let (founded, empty) = (true, false);
         assert!(!enters(3, &[]));
         assert!(enters(3, &[empty]), "two of three begin");
@@ -216,7 +216,7 @@ mod tests {
     /// If a node asks for admission twice, with two different data folders, at least one member takes part both times and detects the
     /// change. The only exception is a group in which a majority has no data.
     #[test]
-    fn any_two_admissions_share_a_member() {
+    fn any_two_admission_quorums_overlap() {
         for members in 2..=7_usize {
             let others = members - 1;
             let least = (0..=others).find(|n| enters(members, &vec![false; *n])).unwrap();

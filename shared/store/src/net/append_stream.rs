@@ -2,7 +2,7 @@
 //! routing, which takes about twice as long on both sides.
 //!
 //! - A call that gets no response ends the stream, so a response is never matched to the wrong call
-//!   (`an_answer_on_an_append_stream_belongs_to_its_call` in `src/tests/peer_calls.rs`).
+//!   (`late_append_response_is_not_matched_to_the_next_call` in `src/tests/peer_calls.rs`).
 //! - The first call on a stream must not need more round trips than later calls. Otherwise, on a slow link, the first call of every new
 //!   stream would time out.
 use tokio::sync::mpsc;

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_counts_from_when_the_entry_was_first_heard_of() {
+    async fn apply_lag_counts_from_the_first_notice_of_the_entry() {
         let (lag, second) = (ApplyLag::default(), Duration::from_secs(1));
         lag.told(7, 7);
         tokio::time::advance(second).await;

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_only_moves_forward_and_a_leaders_age_is_taken_off() {
+    async fn last_contact_only_advances_and_subtracts_the_reported_age() {
         let contact = Contact::new(false);
         tokio::time::advance(Duration::from_secs(10)).await;
         assert_eq!(contact.now().age(), Duration::from_secs(10));

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_say_is_kept_as_long_as_they_say_it() {
+    fn peer_disk_faults_are_kept_while_they_are_reported() {
         let own = watch::Sender::new(None);
         let disks = Disks::new("/data".to_owned(), own.subscribe());
         let mut others = disks.others();

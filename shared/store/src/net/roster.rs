@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_record_lets_no_removed_node_in_and_keeps_the_members() {
+    fn unreadable_record_lets_no_removed_node_in_and_keeps_the_members() {
         let roster = Roster::new(1, set(&[1, 2, 3]));
         roster.set_effective(set(&[1, 2]));
         roster.set_reported(2, set(&[1, 2, 4]));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_left_is_refused_even_if_others_name_it() {
+    fn node_that_left_is_refused_even_if_others_name_it() {
         let roster = Roster::new(1, set(&[1, 2, 3]));
         roster.set_effective(set(&[1, 2, 3]));
         roster.set_reported(2, set(&[1, 2, 3]));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_member_cannot_evict_a_node() {
+    fn single_member_cannot_evict_a_node() {
         let roster = Roster::new(1, set(&[1, 2, 3]));
         assert!(!roster.evicted_by(2) && !roster.evicted_by(2) && !roster.evicted_by(9));
         assert!(roster.evicted_by(3));

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_one_outage_delays_count_once() {
+    fn calls_delayed_by_one_outage_count_as_one_sample() {
         let cut = Instant::now();
         let mut trips = after(&[2, 2, 2], cut);
         let healed = cut + 900 * MS;
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_delayed_only_if_an_earlier_one_was_clearly_faster() {
+    fn call_is_delayed_only_if_an_earlier_one_was_clearly_faster() {
         for (samples, is_delayed) in [
             (&[][..], false),
             (&[900], false),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scale_follows_the_distance_and_not_single_slow_calls() {
+    fn timeout_scale_follows_latency_and_ignores_single_slow_calls() {
         let now = Instant::now();
         for (samples, scale) in [
             (&[][..], 1),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scale_falls_late_and_a_report_is_not_passed_on() {
+    fn timeout_scale_decays_late_and_peer_reports_are_not_relayed() {
         let now = Instant::now();
         let mut trips = after(&[2, 2, 2], now);
         trips.reported(2, 300 * MS, now);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_far_member_that_is_gone_stops_counting() {
+    fn round_trip_of_a_departed_member_expires() {
         let now = Instant::now();
         let mut trips = after(&[300, 300, 300], now);
         trips.reported(2, 300 * MS, now);

@@ -374,7 +374,7 @@ mod tests {
 
     /// Consecutive versions must understand each other. Add new cases here, but never change an existing one.
     #[test]
-    fn golden_messages() {
+    fn messages_match_their_golden_bytes() {
         let vote = r#"{"term":3,"node_id":2,"committed":true}"#;
         let last = r#"{"term":3,"index":9}"#;
         golden(
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_back_and_anything_else_is_refused() {
+    fn entries_round_trip_and_malformed_ones_are_rejected() {
         let first = EntryId { term: 1, index: 4 };
         let entries = [(first, Bytes::from_static(b"one")), (EntryId { term: 2, index: 5 }, Bytes::new())];
         let bytes = encode_entries(entries.clone().into_iter());

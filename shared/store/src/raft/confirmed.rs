@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_has_less_than_was_confirmed_is_refused_for_as_long_as_it_has() {
+    fn log_that_lost_confirmed_entries_is_rejected_on_every_start() {
         let disk = SimDisk::new(1);
         let confirmed = open(&disk, &log(None, None)).unwrap();
         confirmed.voted(vote(2, 1));
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_cut_on_purpose_is_whole() {
+    fn deliberately_truncated_log_is_accepted() {
         let disk = SimDisk::new(1);
         let confirmed = open(&disk, &log(None, None)).unwrap();
         let before = confirmed.epoch();
@@ -333,7 +333,7 @@ mod tests {
     /// After any power loss, a log that has kept all synced entries is accepted. A log is rejected if it has lost an entry that the
     /// `confirmed` file recorded before the file's last sync.
     #[test]
-    fn a_power_loss_leaves_a_note_that_says_no_more_than_the_log() {
+    fn confirmed_file_never_exceeds_the_log_after_power_loss() {
         for seed in 0..200 {
             let disk = SimDisk::new(seed);
             let confirmed = open(&disk, &log(Some(id(1, 3)), None)).unwrap();
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_that_cannot_be_read_says_nothing() {
+    fn damaged_confirmed_slot_falls_back_to_the_previous_one() {
         let disk = SimDisk::new(1);
         let confirmed = open(&disk, &log(None, None)).unwrap();
         confirmed.has(confirmed.epoch(), id(2, 7));
@@ -365,7 +365,7 @@ mod tests {
 
     /// Checks the exact bytes of the `confirmed` file, which later versions must still be able to read.
     #[test]
-    fn golden_note() {
+    fn confirmed_file_matches_its_golden_bytes() {
         let note = Note {
             number: 5,
             last: Some(id(2, 7)),
@@ -385,7 +385,7 @@ mod tests {
 
     /// If the disk rejects a write of the `confirmed` file, the next attempt writes it.
     #[test]
-    fn a_disk_that_takes_nothing_is_asked_again() {
+    fn rejected_write_of_the_confirmed_file_is_retried() {
         let disk = SimDisk::new(1);
         let confirmed = open(&disk, &log(Some(id(1, 9)), None)).unwrap();
         disk.refuse(Some(ErrorKind::ReadOnlyFilesystem));

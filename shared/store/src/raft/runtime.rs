@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_short_sleep_does_not_end_before_its_deadline() {
+    async fn short_sleep_does_not_end_before_its_deadline() {
         let deadline = now() + RESOLUTION / 2;
         Runtime::sleep_until(deadline).await;
         assert!(now() >= deadline);

@@ -158,7 +158,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn spawned_tasks_sleep_longer_and_the_clock_does_not_jump() {
+    async fn scaled_clock_stretches_sleeps_without_jumping() {
         let clock = ScaledClock::new(&Timings::default());
         let work = clock.clone().scope(async {
             let begin = ScaledInstant::now();

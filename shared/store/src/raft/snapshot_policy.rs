@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_snapshot_waits_for_as_much_news_but_not_for_ever() {
+    fn large_snapshot_is_deferred_until_enough_log_accumulates() {
         assert!(after(1, 1).is_now(0) && after(1, 1).is_now(SMALL_SNAPSHOT_BYTES));
         let large = SMALL_SNAPSHOT_BYTES + 1;
         assert!(!after(100, 1000).is_now(large));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn one_is_asked_for_once_for_each_long_piece_of_log() {
+    fn snapshot_is_requested_once_per_log_size_threshold() {
         let mut policy = SnapshotPolicy::new(100);
         let quarter = usize::try_from(LOG_BYTES_PER_REQUEST / 4).unwrap();
         let snapshot_requests: Vec<bool> = (0..8).map(|_| policy.grow(quarter)).collect();

@@ -31,7 +31,7 @@ fn content(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn what_is_sealed_opens_only_with_its_key_at_its_place() {
+fn ciphertext_decrypts_only_with_its_key_and_location() {
     let key = DataKey::ephemeral().unwrap();
     let id = EntryId { term: 2, index: 7 };
     let entry = |id, segment, offset| Location::Entry { id, segment, offset };
@@ -72,7 +72,7 @@ fn what_is_sealed_opens_only_with_its_key_at_its_place() {
 }
 
 #[test]
-fn nonces_are_drawn_anew_for_each_message() {
+fn each_message_gets_a_unique_nonce() {
     let key = DataKey::ephemeral().unwrap();
     let nonces: std::collections::BTreeSet<Vec<u8>> = (0..5000)
         .map(|_| key.seal(&Location::Value(b"k"), b"v").unwrap()[..12].to_vec())
@@ -81,7 +81,7 @@ fn nonces_are_drawn_anew_for_each_message() {
 }
 
 #[test]
-fn keys_are_taken_as_people_write_them_and_never_shown() {
+fn keys_parse_from_hex_or_base64_and_are_never_printed() {
     let hex = "00".repeat(31) + "ff";
     let one = Kek::parse(&hex).unwrap();
     for same in [
@@ -111,7 +111,7 @@ fn keys_are_taken_as_people_write_them_and_never_shown() {
 }
 
 #[test]
-fn a_ring_is_made_once_and_found_again() {
+fn key_ring_is_created_once_and_reloaded() {
     let mut disk = SimDisk::new(1);
     let first = ring(&disk, Some(&Encryption::default())).unwrap();
     let sealed = first.active().unwrap().seal(&Location::Value(b"k"), b"v").unwrap();
@@ -129,7 +129,7 @@ fn a_ring_is_made_once_and_found_again() {
 }
 
 #[test]
-fn making_it_and_rotating_it_can_be_cut_short_anywhere() {
+fn key_ring_creation_and_rotation_survive_power_loss() {
     let mut rotated = 0;
     for seed in 0..200 {
         let disk = SimDisk::new(seed);
@@ -156,7 +156,7 @@ fn making_it_and_rotating_it_can_be_cut_short_anywhere() {
 }
 
 #[test]
-fn rotations_do_not_pile_up() {
+fn number_of_unfinished_rotations_is_bounded() {
     let disk = SimDisk::new(1);
     let keys = ring(&disk, Some(&Encryption::default())).unwrap();
     let first = keys.active_id().unwrap();
@@ -173,7 +173,7 @@ fn rotations_do_not_pile_up() {
 }
 
 #[test]
-fn another_key_encryption_key_takes_over() {
+fn key_encryption_key_can_be_replaced() {
     let disk = SimDisk::new(1);
     let ids = ring(&disk, Some(&Encryption::default())).unwrap().ids();
     // Switch from the key in the folder to a configured key. The key in the folder is deleted once it is not needed.
@@ -210,7 +210,7 @@ fn another_key_encryption_key_takes_over() {
 }
 
 #[test]
-fn a_given_key_that_is_the_one_in_the_folder_leaves_it_there() {
+fn key_file_stays_if_it_equals_the_configured_key() {
     let disk = SimDisk::new(1);
     ring(&disk, Some(&Encryption::default())).unwrap();
     let own = Kek::parse(std::str::from_utf8(&content(&disk, KEK_FILE).unwrap()).unwrap()).unwrap();
@@ -219,7 +219,7 @@ fn a_given_key_that_is_the_one_in_the_folder_leaves_it_there() {
 }
 
 #[test]
-fn taking_over_can_be_cut_short_anywhere() {
+fn key_encryption_key_change_survives_power_loss() {
     for seed in 0..60 {
         let disk = SimDisk::new(seed);
         let ids = ring(&disk, Some(&Encryption::default())).unwrap().ids();
@@ -232,7 +232,7 @@ fn taking_over_can_be_cut_short_anywhere() {
 }
 
 #[test]
-fn what_is_gone_or_damaged_is_named_with_the_way_out() {
+fn missing_or_damaged_key_files_give_errors_with_advice() {
     let made = || {
         let disk = SimDisk::new(1);
         ring(&disk, Some(&Encryption::default())).unwrap();
@@ -286,7 +286,7 @@ fn what_is_gone_or_damaged_is_named_with_the_way_out() {
 }
 
 #[test]
-fn without_encryption_there_is_nothing() {
+fn disabled_encryption_creates_no_key_files() {
     let disk = SimDisk::new(1);
     let keys = ring(&disk, None).unwrap();
     assert!(keys.active().is_none() && keys.ids().is_empty());
@@ -324,7 +324,7 @@ fn all(file: &dyn DiskFile) -> std::io::Result<Vec<u8>> {
 }
 
 #[test]
-fn a_sealed_file_reads_as_what_was_written() {
+fn sealed_file_reads_as_what_was_written() {
     let disk = SimDisk::new(1);
     let keys = ring(&disk, Some(&Encryption::default())).unwrap();
     for (nth, len) in [0, 1, BLOCK - 1, BLOCK, BLOCK + 1, 3 * BLOCK, 5 * BLOCK + 17]
@@ -361,7 +361,7 @@ fn a_sealed_file_reads_as_what_was_written() {
 }
 
 #[test]
-fn a_file_that_is_not_what_was_written_does_not_open() {
+fn tampered_encrypted_file_is_reported_as_damaged() {
     let disk = SimDisk::new(1);
     let keys = ring(&disk, Some(&Encryption::default())).unwrap();
     let content = bytes(3 * BLOCK + 100);

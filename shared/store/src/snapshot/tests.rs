@@ -61,7 +61,7 @@ fn same(a: &State, b: &State) -> bool {
 }
 
 #[test]
-fn the_newest_is_found_again_and_two_generations_are_kept() {
+fn newest_snapshot_is_loaded_and_two_generations_are_kept() {
     let disk = SimDisk::new(1);
     let (snapshots, none, _) = open(&disk);
     assert!(none.is_none() && snapshots.newest().is_none());
@@ -84,7 +84,7 @@ fn the_newest_is_found_again_and_two_generations_are_kept() {
 }
 
 #[test]
-fn saving_can_be_cut_short_anywhere() {
+fn snapshot_save_survives_power_loss_at_any_point() {
     let (old, new) = (state(5), state(30));
     for seed in 0..300 {
         let disk = SimDisk::new(seed);
@@ -103,7 +103,7 @@ fn saving_can_be_cut_short_anywhere() {
 }
 
 #[test]
-fn a_damaged_newest_gives_way_to_the_older() {
+fn damaged_newest_snapshot_falls_back_to_the_older() {
     let original = SimDisk::new(1);
     let (snapshots, ..) = open(&original);
     let (old, new) = (state(5), state(9));
@@ -157,7 +157,7 @@ fn cut_files_are_damaged_and_newer_ones_refused() {
 
 /// Pins the snapshot file format, which later versions must be able to read. Change this test only when the format changes.
 #[test]
-fn golden_file() {
+fn snapshot_file_matches_its_golden_bytes() {
     let disk = SimDisk::new(1);
     let state = State::default();
     let path = open(&disk).0.save(&meta(&state), &state).unwrap().path;
@@ -179,7 +179,7 @@ fn golden_file() {
 /// A snapshot from the leader survives damage to one of its two copies. This matters because the receiving node has no earlier log and no
 /// older snapshot to fall back on.
 #[test]
-fn one_from_elsewhere_can_lose_a_file_too() {
+fn received_snapshot_survives_damage_to_one_copy() {
     let elsewhere = SimDisk::new(2);
     let (sent, newer) = (state(20), state(30));
     let from = open(&elsewhere).0.save(&meta(&sent), &sent).unwrap();
@@ -215,7 +215,7 @@ fn holds(disk: &SimDisk, wanted: &[u8]) -> bool {
 }
 
 #[test]
-fn sealed_ones_are_found_again_and_damage_is_noticed_as_ever() {
+fn encrypted_snapshots_reload_and_damage_is_detected() {
     let keys = keys();
     let (old, new) = (state(5), state(9));
     let filled = || {
@@ -246,7 +246,7 @@ fn sealed_ones_are_found_again_and_damage_is_noticed_as_ever() {
 }
 
 #[test]
-fn a_new_key_can_be_cut_short_anywhere() {
+fn snapshot_re_encryption_survives_power_loss() {
     let (old, new) = (state(5), state(30));
     let mut whole = 0;
     for seed in 0..200 {
@@ -279,7 +279,7 @@ fn a_new_key_can_be_cut_short_anywhere() {
 }
 
 #[test]
-fn what_is_received_is_never_in_the_clear_and_damaged_ones_go_with_their_key() {
+fn received_snapshot_is_encrypted_and_damaged_ones_go_with_their_key() {
     let (disk, keys, state) = (SimDisk::new(1), keys(), state(9));
     let plain = SimDisk::new(2);
     let sent = open(&plain).0.save(&meta(&state), &state).unwrap().open().unwrap();

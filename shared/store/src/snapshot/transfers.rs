@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_sent_stays_and_the_log_after_it_a_while_longer() {
+    async fn transfer_pins_its_snapshot_and_the_following_log() {
         let mut transfers = Transfers::default();
         assert_eq!((transfers.floor(), transfers.under_way()), (None, None));
         transfers.begin(3, A.as_ref(), id(5));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_does_not_go_on_or_does_not_end_is_forgotten() {
+    async fn stalled_or_endless_transfer_is_unpinned() {
         let mut transfers = Transfers::default();
         transfers.begin(3, A.as_ref(), id(5));
         transfers.end(3, false);

@@ -378,7 +378,7 @@ mod tests {
     use super::is_address;
 
     #[test]
-    fn an_address_has_host_and_port() {
+    fn address_has_host_and_port() {
         for good in ["127.0.0.1:5690", "node-1:1", "[::1]:65535"] {
             assert!(is_address(good), "{good}");
         }

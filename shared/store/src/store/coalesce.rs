@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn callers_during_a_request_share_the_next_one() {
+    async fn callers_that_arrive_during_a_request_share_the_next_one() {
         let (share, count, let_go) = (Arc::new(Coalescer::default()), Arc::default(), Arc::new(Semaphore::new(0)));
         let mut first = share.join(|| asked(&count, &let_go));
         assert!((&mut first).now_or_never().is_none());
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_without_callers_blocks_nobody() {
+    async fn request_without_callers_blocks_nobody() {
         let (share, count, let_go) = (Arc::new(Coalescer::default()), Arc::default(), Arc::new(Semaphore::new(2)));
         drop(share.join(|| asked(&count, &let_go)));
         let mut half = share.join(|| asked(&count, &Arc::new(Semaphore::new(0))));

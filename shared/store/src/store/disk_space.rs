@@ -125,14 +125,14 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_good_disks_is_enough() {
+    fn writes_need_only_a_majority_of_healthy_disks() {
         assert_eq!(verdict(1, &[], &[1, 2, 3]), WriteCapacity::Enough);
         assert_eq!(verdict(1, &[2], &[1, 2, 3]), WriteCapacity::Enough);
         assert_eq!(verdict(1, &[1], &[1, 2, 3]), WriteCapacity::Elsewhere(BTreeSet::from([2, 3])));
     }
 
     #[test]
-    fn without_a_majority_of_good_disks_that_answer_nothing_is_taken() {
+    fn writes_are_rejected_without_a_reachable_majority_of_healthy_disks() {
         for (me, full, answering) in [
             (1, &[1, 2][..], &[1, 2, 3][..]),
             (3, &[1, 2], &[1, 2, 3]),
@@ -150,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_that_is_away_is_no_matter_of_disks() {
+    fn unreachable_majority_is_not_reported_as_a_disk_problem() {
         assert_eq!(verdict(1, &[], &[1]), WriteCapacity::Enough);
         assert_eq!(verdict(1, &[4], &[1]), WriteCapacity::Enough, "a learner's disk");
     }
 
     #[test]
-    fn a_group_of_one() {
+    fn single_node_depends_only_on_its_own_disk() {
         let alone = BTreeSet::from([1]);
         assert_eq!(judge(1, &full(&[]), &alone, &alone), WriteCapacity::Enough);
         assert!(matches!(judge(1, &full(&[1]), &alone, &alone), WriteCapacity::Nowhere(_)));

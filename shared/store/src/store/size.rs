@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn counting_what_changed_comes_to_the_same_as_counting_all() {
+    fn incremental_size_equals_a_full_recount() {
         let mut state = State::default();
         let mut counted = Counted::default();
         let all = |state: &State| {

@@ -535,7 +535,7 @@ mod tests {
     /// A failed call counts as "nothing was changed" only if the other node explicitly refused it. After any other error, the outcome is
     /// unknown.
     #[test]
-    fn an_answer_that_does_not_count_is_a_doubt() {
+    fn invalid_response_makes_the_outcome_unknown() {
         let refusal = Refusal::NotReady { node: 2 };
         assert!(matches!(retry(CallError::Refused(refusal.clone())), Retry::NotNow(_)));
         let doubtful = [

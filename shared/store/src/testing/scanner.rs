@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_scanner_finds_what_is_there() {
+    fn scanner_finds_a_planted_secret_in_each_encoding() {
         let dir = tempfile::tempdir().unwrap();
         let mut scanner = Scanner::default();
         let value = scanner.draw();

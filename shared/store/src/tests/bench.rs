@@ -1,6 +1,6 @@
 //! Benchmarks, without assertions. They compare durable writes with a raw append and fdatasync of the same bytes on the same disk. They
 //! also measure writes, reads and a fail-over in a group of three. The data is in TMPDIR. Run them with `cargo test -p ursa-store --release
-//! -- --ignored --nocapture writes_beside_a_raw_probe`.
+//! -- --ignored --nocapture measure_write_latency_against_raw_disk_writes`.
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -57,7 +57,7 @@ fn report(what: &str, seconds: f64, times: Vec<Duration>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
-async fn writes_beside_a_raw_probe() {
+async fn measure_write_latency_against_raw_disk_writes() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreConfig::new(dir.path().join("store"), 1), Arc::new(RealDisk), &Tasks::new())
         .await
@@ -115,7 +115,7 @@ async fn writes_beside_a_raw_probe() {
 /// Three nodes in one process, with TLS on loopback.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
-async fn a_group_of_three() {
+async fn measure_writes_reads_and_failover_in_a_group_of_three() {
     let mut group = super::nodes::Group::of_three_with(super::nodes::timings()).await;
     let leader = group.leader().await;
     for (what, id) in [("write at the leader", leader), ("write at a follower", leader % 3 + 1)] {

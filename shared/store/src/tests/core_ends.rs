@@ -17,7 +17,7 @@ use crate::{FirstStart, Role, Store, StoreConfig};
 
 /// openraft reports fatal errors, but not panics. The store must detect a panic by itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_core_that_panics_stops_the_node_though_nobody_calls() {
+async fn raft_core_panic_stops_an_idle_node() {
     let mut group = Group::of_three().await;
     let leader = group.leader().await;
     write(group.store(leader), "a", 1).await.unwrap();
@@ -40,7 +40,7 @@ async fn a_core_that_panics_stops_the_node_though_nobody_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_store_names_the_cause_before_its_watches_close() {
+async fn failed_store_names_the_cause_before_its_watches_close() {
     for seed in 0..50 {
         let (disk, tasks) = (Arc::new(SimDisk::new(seed)), Tasks::new());
         let store = Store::open(StoreConfig::new("/node", 1), disk, &tasks).await.unwrap();
@@ -62,7 +62,7 @@ async fn a_failed_store_names_the_cause_before_its_watches_close() {
 
 /// A snapshot is still installed if the leader's call times out or disconnects while the snapshot is queued in the core.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_whose_sender_has_gone_is_installed_all_the_same() {
+async fn snapshot_is_installed_even_if_its_sender_disconnects() {
     let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::new());
     let first = Store::open(StoreConfig::new(dir.path().join("1"), 1), Arc::new(RealDisk), &tasks)
         .await

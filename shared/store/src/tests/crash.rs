@@ -85,7 +85,7 @@ async fn play(seed: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn nothing_acknowledged_is_lost_whenever_the_power_goes() {
+async fn acknowledged_writes_survive_power_loss_at_any_point() {
     let mut written = 0;
     for seed in 0..600 {
         written += play(seed).await;
@@ -94,7 +94,7 @@ async fn nothing_acknowledged_is_lost_whenever_the_power_goes() {
 }
 
 #[tokio::test]
-async fn a_log_that_vanished_is_not_taken_for_a_new_one() {
+async fn missing_log_fails_startup_instead_of_starting_empty() {
     let disk = SimDisk::new(1);
     let store = on_disk(&disk, &Tasks::new()).await.unwrap();
     write(&store, "a", 1).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_log_that_vanished_is_not_taken_for_a_new_one() {
 
 /// A node that has not joined its group yet may take a snapshot while its log is empty. The node must be able to restart after that.
 #[tokio::test]
-async fn a_snapshot_of_nothing_is_no_sign_of_a_log() {
+async fn node_restarts_after_a_snapshot_of_an_empty_log() {
     let mut disk = SimDisk::new(1);
     for _ in 0..2 {
         let mut config = StoreConfig::new("/node", 1);

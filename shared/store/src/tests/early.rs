@@ -20,7 +20,7 @@ async fn add_one(store: &Store) -> Option<Result<Applied, LeaderWriteError>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_leader_decides_early_and_only_in_its_term() {
+async fn only_the_current_leader_may_skip_the_read_barrier() {
     let group = Group::of_three().await;
     let leader = group.leader().await;
     let old = group.store(leader).clone();
@@ -53,7 +53,7 @@ async fn only_the_leader_decides_early_and_only_in_its_term() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deposed_leader_that_does_not_know_it_commits_nothing() {
+async fn deposed_leader_that_does_not_know_it_commits_nothing() {
     let group = Group::of_three().await;
     let leader = group.leader().await;
     let old = group.store(leader).clone();
@@ -80,7 +80,7 @@ async fn a_deposed_leader_that_does_not_know_it_commits_nothing() {
 /// The leader must apply every entry that it has announced as committed before it computes a write from its view. This is not automatic:
 /// Raft sends the commit index to the followers before the leader records that index on its own disk, which may be stalled.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_decided_before_what_followers_may_show_is_applied() {
+async fn leader_applies_committed_entries_before_planning_a_write() {
     let group = Group::of_three().await;
     let store = group.store(group.leader().await).clone();
     write(&store, "n", 1).await.unwrap();
@@ -117,7 +117,7 @@ async fn follower_view(store: &Store, n: u64) -> (Basis, View) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_writes_on_its_view_only_if_the_leader_has_no_newer_one() {
+async fn follower_writes_on_its_view_only_if_the_leader_has_no_newer_one() {
     let group = Group::of_three_with(patient()).await;
     let leader = group.leader().await;
     let (leading, follower) = (group.store(leader), group.store(leader % 3 + 1));
@@ -151,7 +151,7 @@ async fn a_follower_writes_on_its_view_only_if_the_leader_has_no_newer_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_leader_sends_a_follower_back_to_the_read_barrier() {
+async fn older_leader_sends_a_follower_back_to_the_read_barrier() {
     let group = Group::of_three_with(patient()).await;
     let leader = group.leader().await;
     let (leading, follower) = (group.store(leader), group.store(leader % 3 + 1));

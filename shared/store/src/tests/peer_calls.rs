@@ -11,7 +11,7 @@ use crate::{Error, Refusal};
 
 /// A caller may cancel a call on an append stream. The next call must not mistake the late response for its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_on_an_append_stream_belongs_to_its_call() {
+async fn late_append_response_is_not_matched_to_the_next_call() {
     let group = Group::of_three().await;
     let peers = group.store(1).peers().unwrap();
     let (mut stream, mut given_up) = (AppendStream::default(), 0);
@@ -50,7 +50,7 @@ async fn an_answer_on_an_append_stream_belongs_to_its_call() {
 /// The leader applies a forwarded write, but its response is invalid. The caller must be told that the outcome is unknown, and not that
 /// nothing was changed.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_does_not_count_leaves_the_outcome_unknown() {
+async fn invalid_response_to_a_forwarded_write_gives_unknown_outcome() {
     let mut group = Group::new(3, patient());
     for node in group.nodes.values_mut() {
         node.config.propose_timeout = Duration::from_secs(1);

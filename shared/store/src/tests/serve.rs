@@ -13,7 +13,7 @@ use crate::testing::{SimDisk, changeset, in_memory, on_disk};
 use crate::{Error, Role, Store, StoreConfig, Timings};
 
 #[tokio::test]
-async fn a_first_start_leads_a_new_history() {
+async fn first_start_becomes_leader_of_a_new_history() {
     let store = in_memory(&Tasks::new()).await;
     let status = store.status();
     assert_eq!((status.role, status.leader, status.recovered), (Role::Leader, Some(1), true));
@@ -23,7 +23,7 @@ async fn a_first_start_leads_a_new_history() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_is_seen_at_once_and_takes_no_time() {
+async fn write_is_visible_at_once_without_any_timer() {
     let start = tokio::time::Instant::now();
     let store = in_memory(&Tasks::new()).await;
     let mut views = store.subscribe();
@@ -89,7 +89,7 @@ async fn refusals_say_why_and_change_nothing() {
 }
 
 #[tokio::test]
-async fn a_retry_gets_the_first_result() {
+async fn retry_gets_the_first_result() {
     let disk = SimDisk::new(1);
     let store = on_disk(&disk, &Tasks::new()).await.unwrap();
     let set = set("a", 1);
@@ -124,7 +124,7 @@ async fn concurrent_proposals_share_syncs() {
 }
 
 #[tokio::test]
-async fn a_disk_that_fails_stops_the_process() {
+async fn disk_that_fails_stops_the_process() {
     let (disk, tasks) = (SimDisk::new(1), Tasks::new());
     let store = on_disk(&disk, &tasks).await.unwrap();
     let acknowledged = write(&store, "a", 1).await.unwrap();
@@ -162,7 +162,7 @@ async fn after_a_shutdown_the_store_is_closed_and_can_be_opened_again() {
 }
 
 #[tokio::test]
-async fn a_node_that_waits_to_be_added_founds_nothing() {
+async fn node_waiting_to_join_does_not_bootstrap_a_group() {
     let config = StoreConfig {
         first_start: crate::FirstStart::WaitToBeAdded,
         ..StoreConfig::new("/node", 2)

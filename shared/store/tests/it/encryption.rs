@@ -63,7 +63,7 @@ async fn filled(store: &Store) {
 }
 
 #[tokio::test]
-async fn nothing_readable_is_on_the_disk_and_a_rotation_leaves_nothing_of_the_old_key() {
+async fn disk_has_no_plaintext_and_rotation_removes_the_old_key() {
     let disk = SimDisk::new(1);
     let store = on_disk(&disk, &Tasks::new()).await.unwrap();
     filled(&store).await;
@@ -118,7 +118,7 @@ async fn nothing_readable_is_on_the_disk_and_a_rotation_leaves_nothing_of_the_ol
 }
 
 #[tokio::test]
-async fn a_store_that_was_in_the_clear_is_encrypted_and_stays_so() {
+async fn plaintext_store_gets_encrypted_and_stays_encrypted() {
     let disk = SimDisk::new(1);
     let open = |encryption| {
         let config = StoreConfig {
@@ -207,7 +207,7 @@ async fn play(seed: u64) -> u32 {
 }
 
 #[tokio::test]
-async fn a_rotation_goes_on_wherever_the_power_went() {
+async fn key_rotation_resumes_after_power_loss() {
     let mut rotations = 0;
     for seed in 0..300 {
         rotations += play(seed).await;
@@ -230,7 +230,7 @@ fn every_file(dir: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn the_nodes_own_database_holds_nothing_readable_either() {
+async fn local_database_has_no_plaintext_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     let open = async || {
         let tasks = Tasks::new();

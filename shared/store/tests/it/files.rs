@@ -19,7 +19,7 @@ async fn open(dir: &Path) -> Result<Store, OpenError> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_is_locked_and_stays_with_its_node() {
+async fn folder_is_locked_and_stays_with_its_node() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await.unwrap();
     write(&store, "a", 1).await.unwrap();
@@ -56,7 +56,7 @@ async fn a_folder_is_locked_and_stays_with_its_node() {
     assert_eq!(names, expected);
 }
 
-/// Not a test itself, but the process that [`what_was_acknowledged_survives_kill_minus_9`] kills.
+/// Not a test itself, but the process that [`acknowledged_writes_survive_sigkill`] kills.
 #[test]
 #[ignore = "started by another test"]
 fn child() {
@@ -82,7 +82,7 @@ fn child() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_survives_kill_minus_9() {
+async fn acknowledged_writes_survive_sigkill() {
     let dir = tempfile::tempdir().unwrap();
     let mut acknowledged = [0_u64; 8];
     for round in 0..3 {
@@ -120,7 +120,7 @@ async fn what_was_acknowledged_survives_kill_minus_9() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_is_only_dropped_lets_go_of_its_folder() {
+async fn dropped_store_releases_its_folder_lock() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await.unwrap();
     write(&store, "a", 7).await.unwrap();

@@ -1,5 +1,5 @@
 //! Measures memory and start time of a node with a long history. Not run by default: `cargo test -p ursa-store --test it -- --ignored
-//! --nocapture restart_with_a_long_history`. RESOURCES and REVISIONS can be set. The data is in TMPDIR.
+//! --nocapture measure_restart_with_a_long_history`. RESOURCES and REVISIONS can be set. The data is in TMPDIR.
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ async fn open(dir: &Path) -> (Store, Tasks) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement of minutes and GiB"]
-async fn restart_with_a_long_history() {
+async fn measure_restart_with_a_long_history() {
     let (resources, revisions) = (setting("RESOURCES", 100_000), setting("REVISIONS", 1_000_000));
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("store");

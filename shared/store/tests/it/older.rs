@@ -29,10 +29,11 @@ async fn snapshot(store: &Store) {
     ursa_test_kit::wait::until("there is a snapshot", async || store.status().snapshot >= applied).await;
 }
 
-/// Writes a fixture folder. Run it once for each new format: `cargo test -p ursa-store --test it -- --ignored a_folder_for_later_programs`.
+/// Writes a fixture folder. Run it once for each new format:
+/// `cargo test -p ursa-store --test it -- --ignored write_fixture_folder_for_later_versions`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "makes the fixture"]
-async fn a_folder_for_later_programs() {
+async fn write_fixture_folder_for_later_versions() {
     assert!(!fixture().exists(), "it stays as it is");
     let store = open(&fixture()).await;
     for n in 1..=40 {
@@ -50,7 +51,7 @@ async fn a_folder_for_later_programs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_of_an_earlier_program_opens_with_all_that_is_in_it() {
+async fn data_folder_of_an_earlier_version_opens_completely() {
     let dir = tempfile::tempdir().unwrap();
     copy(&fixture(), dir.path());
     // git does not store file modes.

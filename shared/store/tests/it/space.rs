@@ -27,7 +27,7 @@ fn no_space(error: &Error) {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_known_before_anything_is_in_doubt() {
+async fn full_disk_is_detected_before_any_outcome_is_unknown() {
     let (disk, tasks) = (SimDisk::new(1), Tasks::new());
     let store = open(&disk, &tasks).await;
     write(&store, "a", 0).await.unwrap();
@@ -56,7 +56,7 @@ async fn a_full_disk_is_known_before_anything_is_in_doubt() {
 }
 
 #[tokio::test]
-async fn what_a_read_only_disk_was_given_is_written_once_it_can_be() {
+async fn pending_write_completes_when_the_disk_becomes_writable() {
     let (disk, tasks) = (SimDisk::new(1), Tasks::new());
     let store = open(&disk, &tasks).await;
     write(&store, "a", 1).await.unwrap();
@@ -85,7 +85,7 @@ async fn what_a_read_only_disk_was_given_is_written_once_it_can_be() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_as_large_as_it_may_be_takes_deletes_and_nothing_that_makes_it_larger() {
+async fn store_at_its_size_limit_accepts_deletes_but_no_growth() {
     let (disk, tasks) = (SimDisk::new(1), Tasks::new());
     let mut config = StoreConfig::new("/node", 1);
     config.max_bytes = 1000;
@@ -118,7 +118,7 @@ async fn a_store_that_is_as_large_as_it_may_be_takes_deletes_and_nothing_that_ma
 }
 
 #[tokio::test]
-async fn a_changeset_may_be_as_long_as_its_limit_and_no_longer() {
+async fn changeset_may_be_as_long_as_its_limit_and_no_longer() {
     let (disk, tasks) = (SimDisk::new(1), Tasks::new());
     let set = crate::support::set("a", 1);
     let exact = ursa_store::codec::Proposal::new(&ursa_state::Command::Change(set.clone()))
@@ -138,7 +138,7 @@ async fn a_changeset_may_be_as_long_as_its_limit_and_no_longer() {
 }
 
 #[tokio::test]
-async fn a_store_whose_disk_takes_nothing_can_be_closed() {
+async fn store_with_a_read_only_disk_can_be_closed() {
     let (disk, tasks) = (SimDisk::new(1), Tasks::new());
     let store = open(&disk, &tasks).await;
     write(&store, "a", 1).await.unwrap();
@@ -156,7 +156,7 @@ async fn a_store_whose_disk_takes_nothing_can_be_closed() {
 }
 
 #[tokio::test]
-async fn a_log_of_few_large_changes_is_shortened_too() {
+async fn log_size_triggers_a_snapshot_before_the_entry_count_does() {
     let (disk, tasks) = (SimDisk::new(1), Tasks::new());
     let store = Store::open(StoreConfig::new("/node", 1), Arc::new(disk.clone()), &tasks)
         .await

@@ -11,7 +11,7 @@ fn replicate(from: &Claims, to: &Claims) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_newer_wins_until_two_processes_fight() {
+async fn newer_claim_wins_unless_two_processes_keep_competing() {
     let claims = Claims::new("n1");
     let up = |instance| claims.claim(&zone(), StreamKind::ZoneToGlobal, instance, 1);
     let first = up("a").unwrap();
@@ -39,7 +39,7 @@ async fn the_newer_wins_until_two_processes_fight() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_session_of_the_same_process_is_refused() {
+async fn late_session_of_the_same_process_is_refused() {
     let claims = Claims::new("n1");
     let held = claims.claim(&zone(), StreamKind::GlobalToZone, "a", 7).unwrap();
     let refused = claims.claim(&zone(), StreamKind::GlobalToZone, "a", 6).unwrap_err();
@@ -48,7 +48,7 @@ async fn a_late_session_of_the_same_process_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_stream_ends_when_its_node_hears_of_the_newer() {
+async fn older_stream_is_cancelled_when_its_node_learns_of_the_newer() {
     let (n1, n2) = (Claims::new("n1"), Claims::new("n2"));
     let old = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 1).unwrap();
     replicate(&n1, &n2);
@@ -71,7 +71,7 @@ async fn an_older_stream_ends_when_its_node_hears_of_the_newer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_processes_at_two_nodes_fight_three_times_and_the_incumbent_stays() {
+async fn incumbent_stays_after_three_takeovers_across_nodes() {
     let (n1, n2) = (Claims::new("n1"), Claims::new("n2"));
     let mut held = Vec::new();
     let mut refused = None;
@@ -92,7 +92,7 @@ async fn two_processes_at_two_nodes_fight_three_times_and_the_incumbent_stays() 
 }
 
 #[tokio::test]
-async fn what_a_node_says_of_others_or_too_much_is_ignored() {
+async fn forged_or_oversized_claims_are_ignored() {
     let (n1, n2) = (Claims::new("n1"), Claims::new("n2"));
     let held = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 1).unwrap();
     let mut forged = held.claim().clone();
@@ -122,7 +122,7 @@ proptest! {
     /// Claims are exchanged in a random order. Once every node has all claims, only the newest stream holds its claim, and the other
     /// streams know that they lost.
     #[test]
-    fn nodes_agree_on_the_newest(steps in proptest::collection::vec(prop_oneof![
+    fn nodes_converge_on_the_newest_claim(steps in proptest::collection::vec(prop_oneof![
         3 => (0..3_usize).prop_map(Step::Open),
         1 => Just(Step::End),
         4 => (0..3_usize, 0..3_usize).prop_map(|(a, b)| Step::Tell(a, b)),

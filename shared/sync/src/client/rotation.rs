@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failure_another_address_comes_at_once_and_a_round_of_failures_waits() {
+    fn failover_to_the_next_address_is_immediate_until_all_have_failed() {
         let mut rotation = Rotation::new(3, "east");
         let first = rotation.current();
         let next = |n: usize| (first + n) % 3;
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_address_always_waits_and_sessions_that_end_at_once_do_not_hammer() {
+    fn single_address_always_backs_off_between_sessions() {
         let mut rotation = Rotation::new(1, "east");
         let delays: Vec<Duration> = (0..8).map(|_| rotation.ended(false).next_delay()).collect();
         assert!(delays[0] >= ALL_FAILED.0 / 2 && delays[7] >= ALL_FAILED.1 / 2, "{delays:?}");

@@ -70,7 +70,7 @@ fn allow() -> Value {
 }
 
 #[test]
-fn a_policy_of_the_global_is_hashed_and_labelled() {
+fn global_policy_is_synced_with_a_hashed_name_and_origin_labels() {
     let memory = global();
     memory.put(Site::Global, Kind::MeshTrafficPermission, "default", "allow-frontend", allow());
     let name = "allow-frontend-9586fw9x6wd94z46.default";
@@ -91,7 +91,7 @@ fn a_policy_of_the_global_is_hashed_and_labelled() {
 }
 
 #[test]
-fn a_service_goes_to_the_other_zones_without_status() {
+fn service_goes_to_the_other_zones_without_status() {
     let memory = global();
     let spec = json!({"selector": {}, "ports": [{"port": 8080}]});
     let stored = from_zone(&memory, "west", Kind::MeshService, "backend", &[], spec);
@@ -120,7 +120,7 @@ fn a_service_goes_to_the_other_zones_without_status() {
 }
 
 #[test]
-fn a_disabled_zone_is_withdrawn_and_comes_back() {
+fn disabled_zone_is_withdrawn_and_comes_back() {
     let memory = global();
     from_zone(&memory, "west", Kind::MeshService, "backend", &[], json!({"ports": []}));
     let mut distributor = Distributor::new(TO_V3);
@@ -136,7 +136,7 @@ fn a_disabled_zone_is_withdrawn_and_comes_back() {
 }
 
 #[test]
-fn what_must_stay_at_the_global_stays() {
+fn global_only_secrets_and_kinds_are_not_synced() {
     let memory = global();
     for name in [
         "envoy-admin-ca",
@@ -171,7 +171,7 @@ fn what_must_stay_at_the_global_stays() {
 }
 
 #[test]
-fn a_signing_key_travels_as_its_public_half() {
+fn signing_key_travels_as_its_public_half() {
     let memory = global();
     let signing = SigningKey::generate().unwrap();
     memory.put(
@@ -202,7 +202,7 @@ fn a_signing_key_travels_as_its_public_half() {
 }
 
 #[test]
-fn a_2_14_zone_gets_exclusive_mesh_services() {
+fn kuma_2_14_zone_gets_exclusive_mesh_services() {
     let memory = global();
     let spec = |line| {
         decoded(&memory, &Class::ToZones { hash_suffix: true, line }, Kind::Mesh, "default.")
@@ -270,7 +270,7 @@ fn trust(domain: &str, pem: &str) -> Value {
 }
 
 #[test]
-fn a_trust_domain_belongs_to_the_zone_that_published_it_first() {
+fn trust_domain_belongs_to_the_zone_that_published_it_first() {
     let memory = global();
     let west = from_zone(
         &memory,
@@ -331,7 +331,7 @@ fn a_trust_domain_belongs_to_the_zone_that_published_it_first() {
 }
 
 #[test]
-fn a_zone_sends_its_own_resources_under_its_name() {
+fn zone_sends_its_own_resources_under_its_name() {
     let zone: ZoneName = "west".parse().unwrap();
     let memory = Memory::new(Role::Zone, 2);
     let own = key(Kind::MeshService, "default", "backend");
@@ -368,7 +368,7 @@ fn a_zone_sends_its_own_resources_under_its_name() {
 }
 
 #[test]
-fn what_only_looks_changed_is_not_sent_again() {
+fn change_to_unsynced_fields_is_not_resent() {
     let memory = global();
     let stored = from_zone(&memory, "west", Kind::MeshService, "backend", &[], json!({"ports": []}));
     let mut distributor = Distributor::new(TO_V3);
@@ -389,7 +389,7 @@ fn what_only_looks_changed_is_not_sent_again() {
 }
 
 #[test]
-fn two_resources_of_one_wire_name_take_turns() {
+fn colliding_wire_names_sync_one_resource_at_a_time() {
     let memory = global();
     let twin = |name: &str, port: u16| {
         let labels = labels_of(&[(ORIGIN, "zone"), (ZONE, "west"), (DISPLAY_NAME, "backend")]);
@@ -415,7 +415,7 @@ fn two_resources_of_one_wire_name_take_turns() {
 }
 
 #[test]
-fn a_route_for_a_gateway_goes_only_to_peers_that_can_read_it() {
+fn route_for_a_gateway_goes_only_to_peers_that_can_read_it() {
     let memory = global();
     for (name, kind) in [("edge", "MeshGateway"), ("inner", "MeshService")] {
         let spec = json!({"to": [{"targetRef": {"kind": kind, "labels": {"a": "b"}}, "rules": []}]});
@@ -464,7 +464,7 @@ fn classes() -> impl Iterator<Item = Class> {
 }
 
 #[test]
-fn only_the_label_of_a_proxy_key_gives_its_private_half_to_a_zone() {
+fn private_signing_key_is_synced_only_if_its_label_allows_it() {
     let (memory, signing) = (global(), SigningKey::generate().unwrap());
     let (name, spec) = (
         "dataplane-token-signing-key-default-1",
@@ -489,7 +489,7 @@ fn only_the_label_of_a_proxy_key_gives_its_private_half_to_a_zone() {
 }
 
 #[test]
-fn a_limited_secret_is_in_the_streams_digests_and_plans_of_its_zones_only() {
+fn limited_secret_is_in_the_streams_digests_and_plans_of_its_zones_only() {
     let (memory, secret, spec) = (global(), key(Kind::Secret, "default", "a"), json!({"data": "YQ=="}));
     for class in classes() {
         let mut distributor = Distributor::new(class);

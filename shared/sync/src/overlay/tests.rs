@@ -71,7 +71,7 @@ const OLD: [&str; 2] = ["changed 1s", "deleted 1s"];
 const NEW: [&str; 2] = ["changed 2s", "created 2s"];
 
 #[test]
-fn each_zone_gets_the_form_of_its_wave() {
+fn each_zone_gets_the_resource_version_of_its_wave() {
     let (memory, mut distributor) = (global(), Distributor::new(CLASS));
     let mut after = |op| {
         memory.ops(vec![op]);
@@ -95,7 +95,7 @@ fn each_zone_gets_the_form_of_its_wave() {
 /// Checks that `changed_since` and `at` are correct for every zone during a rollout. A stream uses `changed_since` to find the changed
 /// resources, and `at` to resume.
 #[test]
-fn the_log_and_the_past_hold_for_every_zone() {
+fn change_log_and_past_views_are_correct_for_every_zone() {
     let (memory, mut distributor) = (global(), Distributor::new(CLASS));
     let mut all = vec![distributor.update(memory.catalog())];
     let stored = |name, seconds| {
@@ -152,7 +152,7 @@ fn the_log_and_the_past_hold_for_every_zone() {
 }
 
 #[test]
-fn a_zone_has_the_record_of_a_rollout_only_while_it_has_its_policies() {
+fn zone_has_the_record_of_a_rollout_only_while_it_has_its_policies() {
     let (memory, mut distributor) = (global(), Distributor::new(CLASS));
     let mut records = |phase, recipient: Recipient| {
         memory.ops(vec![rollout(phase, 2)]);

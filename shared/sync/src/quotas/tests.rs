@@ -25,7 +25,7 @@ fn take(ledger: &mut Ledger, now: u64, zone: &str, ask: QuotaAsk) -> QuotaGrant 
 }
 
 #[test]
-fn all_zones_together_get_what_there_is() {
+fn zones_together_get_no_more_than_the_quota() {
     let mut ledger = Ledger::default();
     assert_eq!(take(&mut ledger, START + 100, "a", ask(10, 4)).granted, 4);
     assert_eq!(take(&mut ledger, START + 200, "b", ask(10, 4)).granted, 4);
@@ -44,7 +44,7 @@ fn all_zones_together_get_what_there_is() {
 }
 
 #[test]
-fn what_is_taken_ahead_counts_when_its_time_comes() {
+fn prefetched_quota_counts_against_the_next_window() {
     let mut ledger = Ledger::default();
     let ahead = |want| QuotaAsk {
         ahead: true,
@@ -58,7 +58,7 @@ fn what_is_taken_ahead_counts_when_its_time_comes() {
 }
 
 #[test]
-fn a_zone_that_floods_leaves_others_their_part() {
+fn flooding_zone_cannot_starve_the_others() {
     let mut ledger = Ledger::default();
     let with = |want, demand| QuotaAsk { demand, ..ask(100, want) };
     for window in 0..3 {
@@ -88,7 +88,7 @@ fn a_zone_that_floods_leaves_others_their_part() {
 }
 
 #[test]
-fn a_new_leader_learns_what_was_given_before() {
+fn new_leader_learns_earlier_grants_from_the_zones() {
     let before = |taken| QuotaAsk {
         window: START / SECOND,
         taken,
@@ -105,7 +105,7 @@ fn a_new_leader_learns_what_was_given_before() {
 }
 
 #[test]
-fn who_leads_again_learns_what_another_leader_gave_meanwhile() {
+fn re_elected_leader_learns_grants_of_the_interim_leader() {
     let mut ledger = Ledger::default();
     assert_eq!(take(&mut ledger, START, "a", ask(10, 2)).granted, 2);
     let of_another = QuotaAsk {
@@ -117,7 +117,7 @@ fn who_leads_again_learns_what_another_leader_gave_meanwhile() {
 }
 
 #[test]
-fn a_zone_knows_its_share() {
+fn grant_includes_the_zones_share_of_demand() {
     let mut ledger = Ledger::default();
     assert_eq!(take(&mut ledger, START, "a", ask(100, 30)).share, 1000);
     assert_eq!(take(&mut ledger, START, "b", ask(100, 10)).share, 250);

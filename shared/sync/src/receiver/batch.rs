@@ -22,7 +22,7 @@
 //! While any deletion is pending, the receiver assumes that the peer may have lost data, on this stream and on later ones. The zone's
 //! recorded global revision does not advance, and no stream resumes. Kinds that are kept only in memory (the observed tier) have no pending
 //! deletions, because the set that the zone sends always replaces them. The property test is
-//! `nothing_goes_early_and_nothing_that_returned_goes`.
+//! `nothing_is_deleted_early_or_after_it_was_resent`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -140,7 +140,7 @@ fn store(memory: &Memory, batch: &Batch) {
 }
 
 #[test]
-fn every_request_carries_a_node_and_the_one_for_markers_comes_last() {
+fn subscriptions_carry_the_node_and_progress_is_subscribed_last() {
     let memory = Memory::new(Role::Zone, 1);
     let mut receiver = receiver(Site::Zone, true, None);
     let actions = receiver.handle(Event::Start, &memory.catalog());
@@ -161,7 +161,7 @@ fn every_request_carries_a_node_and_the_one_for_markers_comes_last() {
 }
 
 #[test]
-fn with_a_stock_peer_each_response_is_a_batch_and_is_acked_once_stored() {
+fn kuma_peer_response_is_acked_once_stored() {
     let memory = Memory::new(Role::Zone, 1);
     let mut receiver = receiver(Site::Zone, false, None);
     let actions = receiver.handle(
@@ -201,7 +201,7 @@ fn with_a_stock_peer_each_response_is_a_batch_and_is_acked_once_stored() {
 }
 
 #[test]
-fn with_markers_nothing_is_released_before_the_marker() {
+fn batch_is_released_only_at_its_progress_marker() {
     let memory = Memory::new(Role::Zone, 1);
     let mut receiver = receiver(Site::Zone, true, None);
     assert!(
@@ -240,7 +240,7 @@ fn with_markers_nothing_is_released_before_the_marker() {
 }
 
 #[test]
-fn an_invalid_resource_is_skipped_and_named_and_its_stored_copy_stays() {
+fn invalid_resource_is_skipped_and_named_and_its_stored_copy_stays() {
     let memory = Memory::new(Role::Zone, 1);
     memory.put_with(
         key(Kind::MeshZoneAddress, "default", "bad"),
@@ -268,7 +268,7 @@ fn an_invalid_resource_is_skipped_and_named_and_its_stored_copy_stays() {
 }
 
 #[test]
-fn what_the_store_refuses_becomes_a_nack() {
+fn resource_rejected_by_the_store_is_nacked() {
     let memory = Memory::new(Role::Zone, 1);
     let mut receiver = receiver(Site::Zone, true, None);
     receiver.handle(
@@ -287,7 +287,7 @@ fn what_the_store_refuses_becomes_a_nack() {
 }
 
 #[test]
-fn a_zone_touches_nothing_but_its_own_at_the_global() {
+fn zone_can_change_only_its_own_resources_at_the_global() {
     let memory = Memory::new(Role::Global, 1);
     memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
     memory.put(
@@ -341,7 +341,7 @@ fn a_zone_touches_nothing_but_its_own_at_the_global() {
 /// A zone may replace a resource at the global that has its zone label. Such resources exist after `kumactl apply` of an export from the
 /// zone's previous global.
 #[test]
-fn a_zone_takes_over_what_was_imported_of_it() {
+fn zone_replaces_its_imported_resources_at_the_global() {
     let memory = Memory::new(Role::Global, 1);
     memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
     let imported = key(Kind::MeshZoneAddress, "default", "imported");
@@ -360,7 +360,7 @@ fn a_zone_takes_over_what_was_imported_of_it() {
 }
 
 #[test]
-fn a_zone_without_hash_suffix_gets_a_prefix() {
+fn names_from_a_zone_without_hash_suffix_get_a_zone_prefix() {
     let memory = Memory::new(Role::Global, 1);
     let mut receiver = receiver(
         Site::Global {
@@ -381,7 +381,7 @@ fn a_zone_without_hash_suffix_gets_a_prefix() {
 }
 
 #[test]
-fn observed_kinds_are_observed_and_their_first_set_is_believed() {
+fn observed_kinds_skip_the_log_and_initial_sync_deletes_at_once() {
     let memory = Memory::new(Role::Global, 1);
     let dataplane = |name: &str| {
         resource(
@@ -408,7 +408,7 @@ fn observed_kinds_are_observed_and_their_first_set_is_believed() {
 }
 
 #[test]
-fn a_mesh_trust_for_another_trust_domain_is_another_mesh_trust() {
+fn changed_trust_domain_recreates_the_mesh_trust() {
     let memory = Memory::new(Role::Global, 1);
     memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
     let trust = |domain: &str, ca: &str| {
@@ -441,7 +441,7 @@ fn a_mesh_trust_for_another_trust_domain_is_another_mesh_trust() {
 }
 
 #[test]
-fn what_is_stored_already_costs_nothing() {
+fn already_stored_resources_are_acked_without_a_write() {
     let memory = Memory::new(Role::Zone, 1);
     let mut first = receiver(Site::Zone, false, None);
     let released = batch(&first.handle(
@@ -460,7 +460,7 @@ fn what_is_stored_already_costs_nothing() {
 }
 
 #[test]
-fn a_store_that_fails_ends_the_stream() {
+fn store_that_fails_ends_the_stream() {
     let memory = Memory::new(Role::Zone, 1);
     let mut receiver = receiver(Site::Zone, false, None);
     receiver.handle(

@@ -86,7 +86,7 @@ fn names(response: &DeltaDiscoveryResponse) -> Vec<&str> {
 }
 
 #[test]
-fn nothing_is_said_before_there_is_content() {
+fn no_response_is_sent_before_content_is_available() {
     let mut bench = Bench::new();
     assert!(bench.ask("Mesh").is_empty() && bench.ask("MeshTimeout").is_empty());
     let first = bench.content();
@@ -106,7 +106,7 @@ fn nothing_is_said_before_there_is_content() {
 }
 
 #[test]
-fn types_that_are_not_ours_get_silence() {
+fn unknown_types_get_no_response() {
     let mut bench = Bench::new();
     bench.content();
     let unknown = DeltaDiscoveryRequest {
@@ -125,7 +125,7 @@ fn types_that_are_not_ours_get_silence() {
 }
 
 #[test]
-fn a_stock_peer_has_one_unanswered_response_per_type_and_what_waits_is_coalesced() {
+fn kuma_peer_has_one_response_in_flight_per_type() {
     let mut bench = Bench::new();
     bench.content();
     let first = bench.ask("Mesh").remove(0);
@@ -146,7 +146,7 @@ fn a_stock_peer_has_one_unanswered_response_per_type_and_what_waits_is_coalesced
 }
 
 #[test]
-fn a_peer_with_progress_gets_rounds_that_end_in_a_marker() {
+fn peer_with_progress_gets_rounds_that_end_in_a_marker() {
     let mut bench = Bench::new();
     bench.content();
     bench.ask("Mesh");
@@ -196,7 +196,7 @@ fn unanswered_rounds_are_bounded() {
 }
 
 #[test]
-fn a_nack_that_names_its_resource_blames_it_alone() {
+fn nack_that_names_its_resource_blames_it_alone() {
     let mut bench = Bench::new();
     bench.mesh("bad");
     bench.mesh("bad-too");
@@ -220,7 +220,7 @@ fn a_nack_that_names_its_resource_blames_it_alone() {
 }
 
 #[test]
-fn without_names_the_halves_are_tried_until_the_culprit_is_alone() {
+fn nack_without_names_is_bisected_to_the_bad_resource() {
     let mut bench = Bench::new();
     for name in ["a", "b", "c", "d", "e", "f"] {
         bench.mesh(name);
@@ -254,7 +254,7 @@ fn without_names_the_halves_are_tried_until_the_culprit_is_alone() {
 }
 
 #[test]
-fn names_are_matched_whole() {
+fn nack_text_matches_only_whole_resource_names() {
     assert!(mentions("user error: a.default: no", "a.default"));
     assert!(mentions("\"a.default\"", "a.default"));
     assert!(!mentions("user error: aa.default: no", "a.default"));
@@ -276,7 +276,7 @@ fn stock(bench: &mut Bench, stock_bytes: usize) {
 }
 
 #[test]
-fn a_first_set_that_a_stock_peer_cannot_take_is_reported_and_nothing_of_it_is_sent() {
+fn oversized_initial_sync_for_a_kuma_peer_is_reported_and_withheld() {
     let mut bench = Bench::new();
     stock(&mut bench, 1000);
     for n in 0..20 {
@@ -312,7 +312,7 @@ fn a_first_set_that_a_stock_peer_cannot_take_is_reported_and_nothing_of_it_is_se
 }
 
 #[test]
-fn changes_come_to_a_stock_peer_in_pieces_one_at_a_time() {
+fn changes_reach_a_kuma_peer_one_chunk_at_a_time() {
     let mut bench = Bench::new();
     stock(&mut bench, 1000);
     bench.ask("Mesh");
@@ -334,7 +334,7 @@ fn changes_come_to_a_stock_peer_in_pieces_one_at_a_time() {
 }
 
 #[test]
-fn a_large_first_set_comes_in_pieces_closed_by_one_marker() {
+fn large_initial_sync_is_chunked_and_closed_by_one_marker() {
     let mut bench = Bench::new();
     bench.sender.config.chunk_bytes = 1000;
     for n in 0..20 {
@@ -355,7 +355,7 @@ fn a_large_first_set_comes_in_pieces_closed_by_one_marker() {
 /// A zone sends the global no progress marker for a revision that has no changes for the global. The sender must still report that revision
 /// as stored, because callers may wait for that report.
 #[test]
-fn what_is_not_for_the_peer_is_stored_when_all_before_it_is() {
+fn revision_without_changes_for_the_peer_is_reported_as_stored() {
     let mut bench = Bench::new();
     bench.sender.config.announce_idle = false;
     bench.content();
@@ -399,7 +399,7 @@ fn what_is_not_for_the_peer_is_stored_when_all_before_it_is() {
 /// A stream resumes even if the receiver rejects a resource. Here, the resource is invalid, but an older version of Ursa with looser
 /// validation has stored it.
 #[test]
-fn what_a_peer_refuses_does_not_keep_it_from_going_on_where_it_was() {
+fn stream_resumes_although_the_peer_rejects_a_resource() {
     use crate::digest::Stored;
     let mut bench = Bench::new();
     bench.mesh("good");
@@ -447,7 +447,7 @@ fn what_a_peer_refuses_does_not_keep_it_from_going_on_where_it_was() {
 }
 
 #[test]
-fn a_paced_sender_hands_out_one_part_at_a_time_and_the_marker_last() {
+fn paced_sender_hands_out_one_part_at_a_time_and_the_marker_last() {
     let mut bench = Bench::new();
     bench.sender.config.chunk_bytes = 1;
     bench.sender.pace();
@@ -465,7 +465,7 @@ fn a_paced_sender_hands_out_one_part_at_a_time_and_the_marker_last() {
 }
 
 #[test]
-fn a_marker_has_the_digests_of_its_round_and_after_a_heartbeat_all() {
+fn marker_has_changed_digests_and_all_after_a_heartbeat() {
     let mut bench = Bench::new();
     for type_url in [PROGRESS_TYPE_URL, "Mesh", "MeshTimeout"] {
         bench.ask(type_url);

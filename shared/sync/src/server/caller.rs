@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_is_read_from_its_metadata() {
+    fn caller_is_read_from_its_metadata() {
         let pairs = [
             ("client-id", "east"),
             ("authorization", "Bearer t"),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_in_order_is_told_why() {
+    fn invalid_caller_metadata_is_rejected_with_a_reason() {
         let code = |pairs: &[(&'static str, &str)]| Caller::of(&metadata(pairs), &Only("t")).err().unwrap();
         assert_eq!(code(&[]).code(), tonic::Code::InvalidArgument);
         assert_eq!(

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_quorum_new_streams_are_refused_first_and_running_ones_ended_later() {
+    async fn quorum_loss_rejects_new_streams_first_and_closes_open_ones_later() {
         let quorum = Arc::new(Fake(Mutex::new(Instant::now())));
         let gate = Arc::new(Gate::new(quorum.clone()));
         let cancel = CancellationToken::new();

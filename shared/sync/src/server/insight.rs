@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_node_wrote_meanwhile_is_kept() {
+    fn insight_keeps_concurrent_writes_of_another_node() {
         let observed = Observed::default();
         let (a, b) = (
             Insights::new(observed.clone(), "a".into()),
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_counters_of_all_zones_are_written() {
+    async fn counters_of_all_zones_are_written() {
         let insights = Insights::new(Observed::default(), "a".into());
         let zones: Vec<ZoneName> = (0..=2 * WRITE_BATCH).map(|n| format!("zone-{n}").parse().unwrap()).collect();
         for zone in &zones {
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_counts_while_insights_are_written() {
+    fn stream_counters_advance_while_insights_are_written() {
         let insights = Insights::new(Observed::default(), "a".into());
         let zone: ZoneName = "east".parse().unwrap();
         insights.opened(&zone, &peer(Features::PROGRESS), false);
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_zone_that_negotiated_progress_is_said_to_report_it() {
+    fn insight_has_progress_only_if_the_zone_negotiated_it() {
         let insights = Insights::new(Observed::default(), "a".into());
         let at = GlobalRevision {
             revision: 7,

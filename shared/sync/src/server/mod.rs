@@ -511,7 +511,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checks_get_rarer_above_200_zones() {
+    fn health_check_interval_grows_above_200_zones() {
         assert_eq!([0, 200, 201, 1000, 10_000].map(slowdown), [1, 1, 2, 5, 5]);
         let pause = |header: Option<&str>| {
             let mut answer = tonic::metadata::MetadataMap::new();

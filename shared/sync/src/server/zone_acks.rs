@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_zone_reported_counts() {
+    fn zones_are_classified_as_behind_or_silent_by_their_reports() {
         let memory = Memory::new(Role::Global, 0xa);
         let zone = |name: &str, spec: Value| memory.put(Site::Global, Kind::Zone, "", name, spec);
         for name in ["asks", "has", "behind", "away", "other-history", "stock", "never-seen"] {

@@ -73,7 +73,7 @@ fn told(lookout: &Monitor) -> Window {
 }
 
 #[test]
-fn an_alarm_names_the_change_before_it() {
+fn alarm_names_the_preceding_change_as_its_cause() {
     let mut east = Monitor::default();
     observe(&mut east, 0..60, 60);
     assert!(of(&[told(&east)]).is_empty());
@@ -147,7 +147,7 @@ fn two_changes_nine_seconds_apart_are_each_named_by_their_own_alarm() {
 }
 
 #[test]
-fn a_change_is_found_although_its_proxies_came_from_different_revisions() {
+fn cause_is_found_although_proxies_upgraded_from_different_revisions() {
     let (mut east, callers) = (Monitor::default(), ["a", "b", "c"]);
     for step in 0..80 {
         let counts = Counts {
@@ -176,7 +176,7 @@ fn a_change_is_found_although_its_proxies_came_from_different_revisions() {
 /// One change breaks a quiet edge and a busy edge. In the first report after the change, all calls of the quiet edge fail, but the busy
 /// edge still has some good calls.
 #[test]
-fn one_change_raises_its_alarms_one_after_the_other_and_then_explains_both() {
+fn one_change_explains_alarms_that_start_at_different_times() {
     const CHANGE: u64 = 201;
     let (mut ledger, mut east, mut seen) = (Ledger::default(), Monitor::default(), Vec::new());
     let source = Source {
@@ -230,7 +230,7 @@ fn one_change_raises_its_alarms_one_after_the_other_and_then_explains_both() {
 }
 
 #[test]
-fn a_change_at_the_service_is_found_from_another_zone() {
+fn change_in_the_servers_zone_explains_an_alarm_in_another() {
     let (mut east, mut west) = (Monitor::default(), Monitor::default());
     observe(&mut east, 0..60, 60);
     let touch = Touch {
@@ -247,7 +247,7 @@ fn a_change_at_the_service_is_found_from_another_zone() {
 }
 
 #[test]
-fn a_change_counts_in_the_zone_that_served_the_calls() {
+fn change_counts_in_the_zone_that_served_the_calls() {
     let mut east = Monitor::default();
     observe(&mut east, 0..80, 60);
     let cause = |served_in: &str| {
@@ -270,7 +270,7 @@ fn a_change_counts_in_the_zone_that_served_the_calls() {
 }
 
 #[test]
-fn a_small_rise_of_the_latency_stays_a_notice() {
+fn small_rise_of_the_latency_stays_a_notice() {
     let mut east = Monitor::default();
     observe(&mut east, 0..80, 60);
     let is_certain = |p95: f64| {

@@ -184,7 +184,7 @@ fn callers_add_identities_to_counted_flows_and_keep_the_counts() {
 }
 
 #[test]
-fn callers_do_not_count_an_edge_that_alarms_have_recalled() {
+fn edge_restored_only_for_alarms_is_not_a_caller() {
     let mut zone = Zone::new();
     zone.ledger.recall(START, Edge::default().into());
     zone.run(HOUR, &[]);
@@ -269,7 +269,7 @@ fn records_report_unknown_callers_when_they_are_full() {
 
 /// A release must read what earlier releases wrote, so this text must never change.
 #[test]
-fn record_keeps_its_stored_form() {
+fn stored_record_format_is_unchanged() {
     let mut zone = Zone::new();
     zone.run(5, &[("web", "cart")]);
     let first = r#"{"at":1800000005,"edges":[],"coverage":[[1800000000,1800000005]],"parts":{"N":1800000005}}"#;

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_that_began_before_the_window_does_not_count() {
+    fn report_that_began_before_the_window_does_not_count() {
         let mut ledger = Ledger::default();
         report(&mut ledger, (9, 2), 1, 0, true);
         report(&mut ledger, (14, 5), 20, 0, true);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_on_the_way_does_not_move_earlier_calls_into_the_window() {
+    fn delay_on_the_way_does_not_move_earlier_calls_into_the_window() {
         // After a report without calls, the proxy was idle, and the next report's calls are new.
         for (first_calls, counted) in [(1, 300), (0, 320)] {
             let mut ledger = Ledger::default();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_late_until_the_proxy_reports_no_calls_or_leaves() {
+    fn missing_report_counts_as_late_until_the_proxy_reports_or_leaves() {
         let mut ledger = Ledger::default();
         report(&mut ledger, (9, 2), 20, 0, true);
         ledger.forget(START + 200);
@@ -235,14 +235,14 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_of_a_new_edge_covers_the_period_of_its_first_report() {
+    fn rate_of_a_new_edge_covers_the_period_of_its_first_report() {
         let mut ledger = Ledger::default();
         report(&mut ledger, (30, 30), 60, 0, true);
         assert_eq!(ledger.window(START + 30, 60, |_| true).flows[0].seconds, Some(30));
     }
 
     #[test]
-    fn an_earlier_window_has_the_connections_that_were_open_then() {
+    fn earlier_window_has_the_connections_that_were_open_then() {
         let mut ledger = Ledger::default();
         (2..7).for_each(|number| report(&mut ledger, (number * 10, 2), 0, 3, false));
         let open = |until| {

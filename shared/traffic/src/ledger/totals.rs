@@ -76,7 +76,7 @@ mod tests {
     use crate::{Callee, Report, ledger::Source, report::Cluster};
 
     #[test]
-    fn workloads_with_one_account_have_two_edges_and_one_counter_that_never_falls() {
+    fn workloads_sharing_an_account_have_two_edges_and_one_monotonic_counter() {
         let call = |ledger: &mut Ledger, now: u64, name: &str| {
             let caller = serde_json::from_value(json!({"zone": "east", "namespace": "shop", "workload": name})).unwrap();
             let source = Source {

@@ -88,7 +88,7 @@ impl Zone {
 }
 
 #[test]
-fn only_good_calls_end_an_alarm_also_over_hours_and_restarts() {
+fn only_successful_calls_resolve_an_alarm_across_hours_and_restarts() {
     for failed in [2, 5, 20] {
         let mut zone = Zone::failing(failed);
         let pings = Counts {
@@ -111,7 +111,7 @@ fn only_good_calls_end_an_alarm_also_over_hours_and_restarts() {
 }
 
 #[test]
-fn an_alarm_without_calls_ends_by_rare_calls_by_another_caller_or_without_proof() {
+fn idle_alarm_ends_with_rare_calls_another_caller_or_unproven() {
     let mut rare = Zone::failing(20);
     rare.play(1600, |second| Counts {
         requests: second.is_multiple_of(300).into(),
@@ -130,7 +130,7 @@ fn an_alarm_without_calls_ends_by_rare_calls_by_another_caller_or_without_proof(
 }
 
 #[test]
-fn accepted_failures_are_usual_until_they_get_worse() {
+fn accepted_failures_raise_no_alarm_until_they_get_worse() {
     let mut zone = Zone::failing(5);
     for (service, lasts) in [("another", true), ("others", false)] {
         zone.monitor.accept(Acceptance {
@@ -145,7 +145,7 @@ fn accepted_failures_are_usual_until_they_get_worse() {
 }
 
 #[test]
-fn a_dead_host_has_the_only_alarm_whatever_its_share_of_the_outside_calls() {
+fn dead_host_has_the_only_alarm_whatever_its_share_of_the_outside_calls() {
     for others in [0, 4, 400] {
         let mut zone = Zone {
             cluster: crate::outcome::PASSTHROUGH,
@@ -178,7 +178,7 @@ fn a_dead_host_has_the_only_alarm_whatever_its_share_of_the_outside_calls() {
 }
 
 #[test]
-fn a_fortyfold_latency_is_found_as_quickly_as_an_outage_also_on_a_new_edge() {
+fn fortyfold_latency_is_found_as_quickly_as_an_outage_also_on_a_new_edge() {
     let slow = |seconds: std::ops::Range<u64>, milliseconds| {
         let (_, troubled) = play_counts(9000, |second| {
             requests(0, if seconds.contains(&second) { milliseconds } else { 10.0 })
@@ -194,7 +194,7 @@ fn a_fortyfold_latency_is_found_as_quickly_as_an_outage_also_on_a_new_edge() {
 }
 
 #[test]
-fn a_stalled_pool_is_an_outage_until_answers_come_on_its_old_connections() {
+fn stalled_pool_is_an_outage_until_its_old_connections_respond() {
     let troubled = |others_get| {
         let counts = |second| {
             let is_stalled = (100..200).contains(&second);
@@ -212,7 +212,7 @@ fn a_stalled_pool_is_an_outage_until_answers_come_on_its_old_connections() {
 }
 
 #[test]
-fn an_outage_ends_soon_after_its_repair_and_does_not_become_usual() {
+fn outage_ends_soon_after_repair_and_stays_out_of_the_baseline() {
     let (lookout, troubled) = play(900, |second| if (150..600).contains(&second) { 20 } else { 0 });
     assert!(matches!(troubled[..], [..=166, .., ..=624]), "{troubled:?}");
     let watch = lookout.watches.values().next().unwrap();
@@ -220,14 +220,14 @@ fn an_outage_ends_soon_after_its_repair_and_does_not_become_usual() {
 }
 
 #[test]
-fn an_earlier_outage_is_not_what_is_usual() {
+fn earlier_outage_is_excluded_from_the_baseline() {
     let (lookout, _) = play(160, |second| if (10..70).contains(&second) || second >= 120 { 20 } else { 0 });
     let trouble = lookout.outages.values().flatten().next().unwrap().trouble;
     assert!(trouble.since > START + 110 && trouble.usual < 0.005, "{trouble:?}");
 }
 
 #[test]
-fn a_partial_outage_that_becomes_total_keeps_both_times() {
+fn partial_outage_that_becomes_total_keeps_both_start_times() {
     let (lookout, _) = play(330, |second| match second {
         ..130 => 0,
         130..300 => 5,
@@ -253,7 +253,7 @@ fn earlier_404s_or_a_partial_outage_do_not_dilute_a_total_outage() {
 }
 
 #[test]
-fn a_stall_begins_and_ends_although_its_sidecar_reports_only_every_thirty_seconds() {
+fn stall_begins_and_ends_although_its_sidecar_reports_only_every_thirty_seconds() {
     let pool = std::cell::RefCell::new(crate::pool::Pool::default());
     let (_, troubled) = play_counts(1000, |second| {
         let (mut pool, mut counts, is_locked) = (pool.borrow_mut(), Counts::default(), (300..600).contains(&second));

@@ -45,7 +45,7 @@ fn window() -> Window {
 }
 
 #[test]
-fn the_worst_comes_first_and_services_have_all_their_calls() {
+fn summary_ranks_the_worst_edge_first_and_totals_all_calls() {
     let picture = TrafficSummary::of(&[window()], Vec::new(), ListOptions::default());
     let names: Vec<&str> = picture.edges.iter().map(|edge| edge.edge.to.name.as_str()).collect();
     assert_eq!(names, ["payments", "shop", "payments"]);
@@ -86,7 +86,7 @@ fn calls_to_a_service_of_several_zones_are_in_the_zones_that_they_went_to() {
 }
 
 #[test]
-fn a_query_finds_both_sides_of_a_service() {
+fn service_query_matches_inbound_and_outbound_edges() {
     let wanted = |query: Query| {
         let window = window();
         window.flows.iter().filter(|flow| query.wants(&flow.edge)).count()
@@ -116,7 +116,7 @@ fn a_query_finds_both_sides_of_a_service() {
 }
 
 #[test]
-fn the_rate_of_a_new_edge_covers_only_its_age() {
+fn rate_of_a_new_edge_covers_only_its_age() {
     let mut window = window();
     window.seconds = 60;
     window.flows.truncate(1);
@@ -127,7 +127,7 @@ fn the_rate_of_a_new_edge_covers_only_its_age() {
 }
 
 #[test]
-fn the_json_is_flat() {
+fn edge_json_has_flattened_figures() {
     let picture = TrafficSummary::of(&[window()], Vec::new(), ListOptions::default());
     let json = serde_json::to_value(&picture.edges[0]).unwrap();
     assert_eq!(json["from"]["workload"], "web");

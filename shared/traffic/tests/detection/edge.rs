@@ -49,7 +49,7 @@ impl Calls {
 }
 
 #[test]
-fn trouble_is_a_notice_then_an_alarm_and_ends_soon() {
+fn failures_raise_a_notice_then_an_alarm_and_clear_soon() {
     let mut calls = Calls::usual();
     let begin = calls.now;
     assert_eq!(calls.until(Some(Level::Notice), 100, 40), 60);
@@ -65,7 +65,7 @@ fn trouble_is_a_notice_then_an_alarm_and_ends_soon() {
 }
 
 #[test]
-fn a_new_edge_is_tested_after_two_minutes() {
+fn new_edge_is_evaluated_only_after_two_minutes() {
     let mut calls = Calls {
         watch: Watch::default(),
         now: NOW,
@@ -76,7 +76,7 @@ fn a_new_edge_is_tested_after_two_minutes() {
 }
 
 #[test]
-fn short_trouble_is_none() {
+fn short_failure_burst_raises_nothing() {
     let mut calls = Calls::usual();
     for _ in 0..10 {
         assert!((0..4).all(|_| calls.step(100, 100).is_none()));
@@ -85,7 +85,7 @@ fn short_trouble_is_none() {
 }
 
 #[test]
-fn trouble_that_comes_and_goes_is_one() {
+fn flapping_failures_are_one_alarm() {
     let mut calls = Calls::usual();
     calls.until(Some(Level::Alarm), 100, 40);
     for _ in 0..20 {
@@ -95,14 +95,14 @@ fn trouble_that_comes_and_goes_is_one() {
 }
 
 #[test]
-fn a_few_calls_are_enough_to_see_the_end() {
+fn few_successful_calls_resolve_an_alarm() {
     let mut calls = Calls::usual();
     calls.until(Some(Level::Alarm), 2, 2);
     assert!(calls.until(None, 2, 0) <= 120);
 }
 
 #[test]
-fn a_notice_ends_with_the_calls_and_an_alarm_does_not() {
+fn notice_ends_when_traffic_stops_but_an_alarm_stays() {
     let mut calls = Calls::usual();
     calls.until(Some(Level::Notice), 100, 100);
     assert_eq!(calls.until(None, 0, 0), SILENT);
@@ -111,14 +111,14 @@ fn a_notice_ends_with_the_calls_and_an_alarm_does_not() {
 }
 
 #[test]
-fn failures_never_become_usual() {
+fn lasting_failures_never_become_the_baseline() {
     let mut calls = Calls::usual();
     calls.until(Some(Level::Alarm), 100, 30);
     assert!((0..2000).all(|_| calls.step(100, 30).is_some()));
 }
 
 #[test]
-fn trouble_that_began_before_a_restart_is_not_usual() {
+fn restored_baseline_detects_failures_that_began_before_a_restart() {
     let counts = |requests, status_5xx| Counts {
         requests,
         status_5xx,
@@ -134,7 +134,7 @@ fn trouble_that_began_before_a_restart_is_not_usual() {
 }
 
 #[test]
-fn long_steps_are_skipped() {
+fn overlong_sampling_steps_are_ignored() {
     let mut calls = Calls::usual();
     let step = Step {
         at: calls.now + 60,
@@ -149,7 +149,7 @@ fn long_steps_are_skipped() {
 }
 
 #[test]
-fn timeouts_and_answers_over_the_usual_percentile_are_slow() {
+fn timeouts_and_responses_above_the_baseline_percentile_are_slow() {
     let usual = MeanShares::default();
     let mut watch = Watch::default();
     let mut now = NOW;

@@ -123,7 +123,7 @@ impl fmt::Display for Table {
 }
 
 #[test]
-fn a_small_mesh() {
+fn detection_meets_its_accuracy_targets_in_a_small_mesh() {
     let table = measure(Size {
         days: 1..2,
         edges: 100,
@@ -148,7 +148,7 @@ fn a_small_mesh() {
 
 #[test]
 #[ignore = "takes a minute with optimisation"]
-fn a_large_mesh() {
+fn detection_meets_its_accuracy_targets_in_a_large_mesh() {
     let table = measure(Size {
         days: 1..3,
         edges: 1000,

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_users_text_stays_a_literal() {
+    fn user_text_is_escaped_into_a_string_literal() {
         assert_eq!(literal("spiffe://a/b')%"), r"'spiffe://a/b\U00000027\U00000029\U00000025'");
     }
 }

@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_keeps_what_is_used_and_stays_bounded() {
+    fn cache_keeps_what_is_used_and_stays_bounded() {
         let key = |n: u8| (XdsType::Cluster, [n; 32]);
         let mut cache = Cache::default();
         let (small, large) = (resource(1), resource(5));
@@ -482,12 +482,12 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_renames_no_filter() {
+    fn upgrade_renames_no_filter() {
         assert_eq!(&*fingerprint(&"a"), "d0d23a8210506bcf");
     }
 
     #[test]
-    fn versions_tell_name_type_and_content_apart() {
+    fn version_hash_depends_on_name_type_and_content() {
         let version = |kind, name, content: &str| version(&digest(kind, name, &content));
         let one = version(XdsType::Cluster, "a", "x");
         assert_eq!(one, version(XdsType::Cluster, "a", "x"));

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_literal_parts_of_an_expression_are_widened() {
+    fn lenient_regex_widens_only_the_literal_parts() {
         for kept in [r"[^]/.[:digit:]\]$]{1,2}", r"(?:a|\.)(?P<n>é)(?s)", r"\Q/.$\E"] {
             assert_eq!(lenient_expression(kept), format!("(?i:{kept}){PARAMETERS}{LENIENT_END}"));
         }

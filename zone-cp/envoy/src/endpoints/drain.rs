@@ -185,7 +185,7 @@ mod tests {
 
     /// `ursactl why` names the zones of [`zones::serving`].
     #[test]
-    fn the_zones_of_the_first_priority_are_those_that_a_diagnosis_names() {
+    fn first_priority_zones_match_those_that_ursactl_why_names() {
         let names = ["east", "north", "west"];
         for case in 0..729 {
             let digit = |place: usize| case / 3_usize.pow(place as u32) % 3;

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_policy_says_stays() {
+    fn failover_defaults_do_not_override_policy_values() {
         let mut breaker = CircuitBreakerConf::default();
         breaker.limits.max_retries = Some(7);
         limit(&mut breaker, true);

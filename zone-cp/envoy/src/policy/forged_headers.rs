@@ -56,7 +56,7 @@ mod tests {
     use super::spellings;
 
     #[test]
-    fn a_header_is_removed_in_every_spelling_that_means_it() {
+    fn header_is_removed_in_all_dash_and_underscore_spellings() {
         for name in ["x-user", "x_user"] {
             assert_eq!(spellings(name), ["x-user", "x_user"]);
         }

@@ -115,7 +115,7 @@ mod tests {
     use crate::watch::tests::client;
 
     #[tokio::test]
-    async fn a_pod_leaves_kumas_mutual_tls_only_for_ursas() {
+    async fn pod_may_leave_kumas_mtls_only_for_a_mesh_with_identities() {
         let list = |items: Value| (200, json!({"metadata": {}, "items": items}).to_string());
         let one = |mesh: &str, spec: Value| list(json!([{"metadata": {"name": mesh, "labels": {labels::MESH: mesh}}, "spec": spec}]));
         let converted = |mesh| one(mesh, json!({"spiffeID": {"path": kuma_tags::PATH}}));

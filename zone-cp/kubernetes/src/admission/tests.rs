@@ -67,7 +67,7 @@ fn every_bad_document_is_refused_in_the_zone_and_as_a_global_object() {
 }
 
 #[test]
-fn a_mistaken_annotation_is_refused_if_it_loses_a_protection() {
+fn mistaken_annotation_is_refused_if_it_loses_a_protection() {
     let object = |key: &str, value: &str| {
         json!({"metadata": {"name": "slow", "namespace": "shop", "labels": {"kuma.io/mesh": "default"}, "annotations": {key: value}},
                "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}})
@@ -166,7 +166,7 @@ async fn review_in_cluster(fields: Value, items: Option<Value>) -> Verdict {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_object_cannot_move_to_a_mesh_that_does_not_exist() {
+async fn object_cannot_move_to_a_mesh_that_does_not_exist() {
     let object = |mesh: &str| {
         json!({"metadata": {"name": "slow", "namespace": "shop", "labels": {"kuma.io/mesh": mesh}},
                 "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}})
@@ -188,7 +188,7 @@ async fn an_object_cannot_move_to_a_mesh_that_does_not_exist() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mesh_with_proxies_cannot_be_deleted() {
+async fn mesh_with_proxies_cannot_be_deleted() {
     let deletion = json!({"kind": {"kind": "Mesh"}, "operation": "DELETE", "oldObject": {"metadata": {"name": "shop"}}});
     for (proxies, code) in [
         (Some(json!([{"metadata": {"name": "web"}}])), Some(403)),
@@ -228,7 +228,7 @@ fn mesh_keeps_its_port_protocols_when_it_is_replaced() {
 }
 
 #[test]
-fn a_typo_in_the_object_of_a_stored_resource_is_refused() {
+fn typo_in_the_object_of_a_stored_resource_is_refused() {
     let copy = |field: &str| {
         let annotations = json!({"ursa.io/stored": r#"{"name": "slow", "mesh": "default"}"#});
         json!({
@@ -241,7 +241,7 @@ fn a_typo_in_the_object_of_a_stored_resource_is_refused() {
 }
 
 #[test]
-fn a_global_object_needs_a_token_and_keeps_its_scope() {
+fn global_object_needs_a_token_and_keeps_its_scope() {
     let place = Installation {
         namespace: "ursa-system".into(),
         zone: "east".into(),
@@ -270,7 +270,7 @@ fn a_global_object_needs_a_token_and_keeps_its_scope() {
 }
 
 #[test]
-fn nobody_asks_about_the_pods_that_this_control_plane_needs() {
+fn pod_webhooks_exempt_the_pods_the_control_plane_needs() {
     let config = Config::default();
     let [_, (_, mutating)] = registrations(&config, "webhooks", "PEM");
     let webhooks = mutating["webhooks"].as_array().unwrap();
@@ -293,7 +293,7 @@ fn nobody_asks_about_the_pods_that_this_control_plane_needs() {
 /// A new MeshIdentity with an invalid SPIFFE ID template is rejected, because its proxies would get no ID. If such an object is already
 /// stored, its labels can still be changed.
 #[test]
-fn a_template_that_cannot_be_filled_in_is_refused_where_it_is_new() {
+fn invalid_spiffe_template_is_rejected_only_when_new() {
     let identity = |field: &str| {
         json!({
             "apiVersion": "kuma.io/v1alpha1", "kind": "MeshIdentity", "metadata": {"name": "own", "namespace": "ursa-system"},
@@ -319,7 +319,7 @@ fn a_template_that_cannot_be_filled_in_is_refused_where_it_is_new() {
 }
 
 #[test]
-fn a_person_is_told_what_is_wrong() {
+fn users_cannot_write_objects_synced_from_the_global() {
     let object = |origin: &str, field: &str| {
         json!({
             "apiVersion": "kuma.io/v1alpha1", "kind": "MeshTimeout",
@@ -368,7 +368,7 @@ fn a_person_is_told_what_is_wrong() {
 }
 
 #[test]
-fn the_api_server_does_not_ask_about_a_pod_that_opts_out() {
+fn api_server_does_not_ask_about_a_pod_that_opts_out() {
     let [_, (_, mutating)] = registrations(&Config::default(), "webhooks", "PEM");
     let mutating: MutatingWebhookConfiguration = serde_json::from_value(mutating).unwrap();
     let blocks = |labels: &[(&str, &str)]| {
@@ -389,7 +389,7 @@ fn the_api_server_does_not_ask_about_a_pod_that_opts_out() {
 }
 
 #[test]
-fn an_answer_has_the_documented_form() {
+fn admission_response_has_the_documented_format() {
     let request = request(json!({"kind": {"kind": "Mesh"}}));
     let refused = answer(&request, Err(Refusal::invalid("no"))).0;
     assert_eq!(

@@ -58,7 +58,7 @@ async fn start(beside_kuma: bool, kinds: &'static str, objects: &[&'static str])
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_zone_is_refused_only_where_it_would_do_harm_and_then_writes_nothing() {
+async fn start_beside_kuma_is_refused_only_if_harmful_and_writes_nothing() {
     let ca = authority::NAME;
     for (beside_kuma, kinds, objects, result) in [
         (false, KUMA_2, vec![], Err(Refusal::KumaIsInstalled)),
@@ -82,7 +82,7 @@ async fn a_zone_is_refused_only_where_it_would_do_harm_and_then_writes_nothing()
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_marker_stays_until_every_object_is_copied() {
+async fn migration_marker_stays_until_every_object_is_copied() {
     let (marked, copied) = (&*format!("PATCH {MARKER}"), "POST kuma.io/v1alpha1/meshes");
     assert_eq!(start(true, KUMA_2, &[]).await, (Ok(()), vec![marked.to_owned()]));
     let (result, writes) = start(false, "Dataplane MeshJWT", &[authority::NAME, MARKER]).await;

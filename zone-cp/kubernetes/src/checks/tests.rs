@@ -28,7 +28,7 @@ fn found(checks: &Checks) -> Vec<(Verdict, String)> {
 }
 
 #[test]
-fn a_pod_that_should_have_a_sidecar_is_named() {
+fn pod_that_should_have_a_sidecar_is_named() {
     assert_eq!(found(&Checks::default())[0].0, Verdict::Unknown);
     let bare: Pod = object("shop", "bare", json!({}));
     let (mut ended, mut injected) = (bare.clone(), bare.clone());
@@ -70,7 +70,7 @@ fn locked_namespace_fails_when_it_loses_its_label_and_sidecars() {
 }
 
 #[test]
-fn a_sidecar_that_trusts_only_another_ca_fails() {
+fn sidecar_that_trusts_only_another_ca_fails() {
     let [old, new] = [(); 2].map(|()| {
         let folder = tempfile::tempdir().unwrap();
         ServerTls::load_or_create(folder.path(), &["localhost".into()])
@@ -91,7 +91,7 @@ fn a_sidecar_that_trusts_only_another_ca_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_api_server_fails_until_it_responds() {
+async fn frozen_api_server_fails_until_it_responds() {
     let checks = read(Vec::new());
     checks.0.lock().own_namespace = "ursa-system".into();
     let frozen = Api::all(client(Vec::new()));
@@ -107,7 +107,7 @@ async fn a_frozen_api_server_fails_until_it_responds() {
 }
 
 #[test]
-fn an_address_among_the_virtual_ips_fails_until_they_move() {
+fn cluster_address_inside_the_virtual_ip_range_fails_the_check() {
     let checks = Checks::default();
     let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "db"}, "status": {"podIP": "241.10.0.5"}})).unwrap();
     let service: Service = serde_json::from_value(json!({"metadata": {"name": "db"}, "spec": {"clusterIP": "10.96.0.9"}})).unwrap();

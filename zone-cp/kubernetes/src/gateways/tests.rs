@@ -147,7 +147,7 @@ fn route(backend: &str) -> Value {
 }
 
 #[test]
-fn a_gateway_with_a_mistake_keeps_its_last_configuration() {
+fn gateway_with_a_mistake_keeps_its_last_configuration() {
     let mut cluster = Cluster::new();
     cluster.put_gateway(json!({"ursa.io/client-address": "xforwardedfor: 2"}), http());
     cluster.put(
@@ -185,7 +185,7 @@ fn a_gateway_with_a_mistake_keeps_its_last_configuration() {
 }
 
 #[test]
-fn what_cannot_be_done_is_refused_with_the_way_out() {
+fn unsupported_gateway_features_are_rejected_with_advice() {
     let mut with_client_certificates = json!({"spec": {"gatewayClassName": "ursa", "listeners": http()}});
     let plain = with_client_certificates.clone();
     with_client_certificates["spec"]["tls"] = json!({"frontend": {}});
@@ -258,7 +258,7 @@ fn only_the_certificates_of_listeners_are_copied_into_the_zone() {
 }
 
 #[test]
-fn a_gateway_that_moves_to_another_controller_loses_its_workload() {
+fn gateway_that_moves_to_another_controller_loses_its_workload() {
     let mut cluster = Cluster::new();
     cluster.put_gateway(json!({}), http());
     cluster.put(
@@ -320,7 +320,7 @@ fn endpoints_name_the_dataplanes_of_pods_in_their_own_namespace() {
 }
 
 #[test]
-fn a_mesh_or_an_option_that_would_be_ignored_is_refused_and_the_gateway_keeps_serving() {
+fn mesh_or_an_option_that_would_be_ignored_is_refused_and_the_gateway_keeps_serving() {
     for (annotations, options, told) in [
         (json!({"kuma.io/mesh": "bank"}), json!({}), Some("make the annotation a label")),
         (json!({"ursa.io/http3": "true"}), json!({}), Some("move it to tls.options")),
@@ -347,7 +347,7 @@ fn a_mesh_or_an_option_that_would_be_ignored_is_refused_and_the_gateway_keeps_se
 }
 
 #[test]
-fn a_gateway_has_exactly_one_disruption_budget() {
+fn gateway_has_exactly_one_disruption_budget() {
     for (namespace, gateway, is_granted, has_own) in [
         ("shop", "edge", true, false),
         ("shop", "other", true, true),

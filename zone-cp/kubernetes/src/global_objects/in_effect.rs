@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_ready_when_the_affected_proxies_run_it() {
+    fn object_is_ready_when_the_affected_proxies_run_it() {
         let done = json!({"inEffect": true, "affected": 41, "running": 41});
         assert_eq!(of(done), Ok("In effect at 41 of 41 proxies".to_owned()));
         let lagging = |cause| {

@@ -156,7 +156,7 @@ impl Model {
 }
 
 #[test]
-fn a_commit_is_one_changeset_and_its_revert_another() {
+fn commit_is_one_changeset_and_its_revert_another() {
     let first = [("a", 1, None), ("b", 1, None)];
     let mut model = Model::with(&first);
     assert_eq!(
@@ -170,7 +170,7 @@ fn a_commit_is_one_changeset_and_its_revert_another() {
 }
 
 #[test]
-fn a_cluster_that_lost_its_objects_deletes_nothing() {
+fn cluster_that_lost_its_objects_deletes_nothing() {
     for id in [None, Some("second")] {
         let mut model = Model::with(&[("a", 1, None), ("b", 1, None)]);
         model.objects.ids = id.into_iter().map(|id| (Kind::MeshTimeout, id.to_owned())).collect();
@@ -182,7 +182,7 @@ fn a_cluster_that_lost_its_objects_deletes_nothing() {
 }
 
 #[test]
-fn an_invalid_object_keeps_its_resource() {
+fn invalid_object_keeps_its_last_stored_resource() {
     let mut model = Model::with(&[("a", 1, None)]);
     model.objects.invalid.insert(key("a"));
     assert_eq!((model.commit(&[]), model.stored()), (vec![], "a=1s".into()));
@@ -221,7 +221,7 @@ fn nothing_of_a_commit_that_was_rolled_back_is_applied_until_it_is_corrected() {
 }
 
 #[test]
-fn a_revert_aborts_the_rollout_even_if_it_arrives_in_parts() {
+fn revert_aborts_the_rollout_even_if_it_arrives_in_parts() {
     let mut model = Model::with(&[("a", 1, None), ("b", 1, None)]);
     let commit = [("a", 2, Some(WAVES)), ("b", 2, None)];
     model.commit(&commit);
@@ -239,7 +239,7 @@ fn a_revert_aborts_the_rollout_even_if_it_arrives_in_parts() {
 }
 
 #[test]
-fn a_forced_write_holds_until_the_object_changes_or_the_global_is_restored() {
+fn forced_write_holds_until_the_object_changes_or_the_global_is_restored() {
     let mut model = Model::with(&[("a", 1, None), ("b", 1, None)]);
     model.global.resources[0].spec["to"][0]["default"]["idleTimeout"] = "9s".into();
     model.global.resources.pop();
@@ -256,7 +256,7 @@ fn a_forced_write_holds_until_the_object_changes_or_the_global_is_restored() {
 }
 
 #[test]
-fn an_object_is_ready_when_the_connected_zones_have_it() {
+fn object_is_ready_when_the_connected_zones_have_it() {
     let mut model = Model::with(&[("a", 1, None)]);
     let zone = |name: &str, online, stored| ZoneState {
         name: name.into(),
@@ -276,7 +276,7 @@ fn an_object_is_ready_when_the_connected_zones_have_it() {
 }
 
 #[test]
-fn mistakes_in_annotations_and_places_are_named() {
+fn invalid_annotations_and_wrong_namespace_are_reported() {
     let error = |object: &DynamicObject| Desired::read(Kind::MeshTimeout, object, &place()).unwrap_err().to_string();
     for (annotations, why) in [
         (json!({"ursa.io/rollout": " "}), "must name the waves"),

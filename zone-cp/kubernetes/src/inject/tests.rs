@@ -47,7 +47,7 @@ fn value<'a>(pod: &'a Value, path: &str) -> &'a Value {
 }
 
 #[test]
-fn a_pod_of_a_later_kubernetes_keeps_its_unknown_fields_and_values() {
+fn pod_of_a_later_kubernetes_keeps_its_unknown_fields_and_values() {
     let container = |name: &str| {
         json!({"name": name, "later": 1, "restartPolicy": "Later", "ports": [{"containerPort": 9001, "protocol": "QUIC", "later": 2}],
             "lifecycle": {"later": 3, "postStart": {"later": 4}}, "readinessProbe": {"later": 5, "tcpSocket": {"port": 80}}})
@@ -79,7 +79,7 @@ fn a_pod_of_a_later_kubernetes_keeps_its_unknown_fields_and_values() {
 }
 
 #[test]
-fn a_pod_gets_its_sidecar_first_and_its_probes_go_through_it() {
+fn pod_gets_its_sidecar_first_and_its_probes_go_through_it() {
     let free = json!({"traffic.kuma.io/exclude-outbound-ports-for-uids": "tcp:443:1000; udp:53:0"});
     let pod = json!({"metadata": {"labels": {"app": "web"}, "annotations": free}, "spec": {
         "initContainers": [{"name": "migrate"}, {"name": "cache", "restartPolicy": "Always", "startupProbe": {"tcpSocket": {"port": 6379}}}],
@@ -120,7 +120,7 @@ fn a_pod_gets_its_sidecar_first_and_its_probes_go_through_it() {
 }
 
 #[test]
-fn some_pods_get_none() {
+fn opted_out_or_conflicting_pods_get_no_sidecar() {
     let of = |pod: Value| patch(&pod, "default", &sidecar(), &Patches::default());
     let containers = json!([{"name": "web"}]);
     assert_eq!(
@@ -152,7 +152,7 @@ fn some_pods_get_none() {
 }
 
 #[test]
-fn the_kubelet_reaches_a_pod_whose_probes_stay_as_they_are() {
+fn unrewritten_probe_ports_are_excluded_from_redirection() {
     let mut pod = json!({"metadata": {"annotations": {PROBE_PORT: "0"}}, "spec": {"containers": [{
         "name": "web", "ports": [{"name": "http", "containerPort": 8080}],
         "readinessProbe": {"httpGet": {"path": "/health", "port": "http"}}, "livenessProbe": {"grpc": {"port": 9000}},
@@ -186,7 +186,7 @@ fn probe_proxy_takes_no_port_of_the_application() {
 }
 
 #[test]
-fn hook_of_a_sidecar_names_its_working_folder_and_a_gateway_only_waits() {
+fn pre_stop_hook_uses_the_work_dir_and_a_gateway_only_sleeps() {
     let pod = json!({"metadata": {"annotations": {STOP_DELAY: "0"}}, "spec": {"containers": [{"name": "web"}]}});
     let pod = patch(&pod, "default", &sidecar(), &Patches::default()).unwrap().unwrap();
     let proxy = value(&pod, "/spec/initContainers/1");
@@ -262,7 +262,7 @@ fn containers_that_another_webhook_adds_are_probed_through_the_sidecar_too() {
 }
 
 #[test]
-fn the_socket_of_spire_is_mounted_by_the_chart_or_by_the_annotation() {
+fn socket_of_spire_is_mounted_by_the_chart_or_by_the_annotation() {
     let mounts = |spire: bool, annotations: Value| {
         let pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "web"}]}});
         let patch = patch(&pod, "default", &Sidecar { spire, ..sidecar() }, &Patches::default())?.unwrap();
@@ -336,7 +336,7 @@ fn annotations_reach_the_containers_or_are_refused_at_admission() {
 }
 
 #[test]
-fn an_annotation_of_the_mesh_without_effect_is_a_warning() {
+fn annotation_of_the_mesh_without_effect_is_a_warning() {
     let annotations = [
         ("kuma.io/sidecar-injection", "disabled"),
         ("traffic.kuma.io/iptables-logs", "true"),
@@ -354,7 +354,7 @@ fn an_annotation_of_the_mesh_without_effect_is_a_warning() {
 }
 
 #[test]
-fn https_and_grpc_probes_are_exact_and_work_with_an_earlier_sidecar() {
+fn https_and_grpc_probes_are_rewritten_compatibly_with_older_sidecars() {
     let pod = json!({"spec": {"containers": [{"name": "web",
         "readinessProbe": {"grpc": {"port": 9090, "service": "shop.Pay"}},
         "livenessProbe": {"httpGet": {"path": "/health", "port": 8443, "scheme": "HTTPS"}},
@@ -376,7 +376,7 @@ fn https_and_grpc_probes_are_exact_and_work_with_an_earlier_sidecar() {
 }
 
 #[test]
-fn a_pod_is_refused_if_an_annotation_means_another_mesh_than_it_would_join() {
+fn pod_is_refused_if_an_annotation_means_another_mesh_than_it_would_join() {
     let metadata = |(label, annotation): (Option<&str>, Option<&str>)| kube::api::ObjectMeta {
         labels: label.map(|mesh| [(MESH.to_owned(), mesh.to_owned())].into()),
         annotations: annotation.map(|mesh| [(MESH.to_owned(), mesh.to_owned())].into()),

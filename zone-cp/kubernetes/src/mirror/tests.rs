@@ -88,7 +88,7 @@ fn permission() -> (Kind, DynamicObject, DynamicObject) {
 }
 
 #[test]
-fn the_last_valid_version_of_every_bad_document_survives_restarts() {
+fn last_valid_version_of_every_bad_document_survives_restarts() {
     for row in bad_documents() {
         let (mut cluster, kind, why) = (Cluster::new(), row.kind, &row.why);
         let good = cluster.start_with(kind, &[&row.good]);
@@ -112,7 +112,7 @@ fn the_last_valid_version_of_every_bad_document_survives_restarts() {
 }
 
 #[test]
-fn a_policy_stays_in_its_mesh_if_its_new_mesh_does_not_exist() {
+fn policy_stays_in_its_mesh_if_its_new_mesh_does_not_exist() {
     let (mut cluster, (kind, good, _)) = (Cluster::new(), permission());
     let applied = cluster.start_with(kind, &[&good]);
     let mut moved = good.clone();
@@ -134,7 +134,7 @@ fn a_policy_stays_in_its_mesh_if_its_new_mesh_does_not_exist() {
 }
 
 #[test]
-fn an_invalid_object_is_reported_until_it_is_corrected() {
+fn invalid_object_is_reported_until_it_is_corrected() {
     let (mut cluster, (kind, good, bad)) = (Cluster::new(), permission());
     cluster.start_with(kind, &[&bad]);
     let expected = "ObjectInvalid: MeshTrafficPermission shop/a is invalid, and it is not applied: spec.rules[0]";
@@ -157,7 +157,7 @@ fn an_invalid_object_is_reported_until_it_is_corrected() {
 }
 
 #[test]
-fn a_version_belongs_to_one_object_and_goes_with_it() {
+fn last_valid_version_is_tied_to_its_object_and_deleted_with_it() {
     let (mut cluster, (kind, good, mut bad)) = (Cluster::new(), permission());
     let applied = cluster.start_with(kind, &[&good]);
     cluster.restart();
@@ -173,7 +173,7 @@ fn a_version_belongs_to_one_object_and_goes_with_it() {
 }
 
 #[test]
-fn a_secret_is_written_again_after_a_failure_or_a_deletion_and_is_not_trusted() {
+fn last_valid_secret_is_rewritten_if_lost_and_validated_on_read() {
     let (mut cluster, (kind, good, bad)) = (Cluster::new(), permission());
     cluster.restart();
     cluster.reader.news(kind, &Update::Applied(Box::new(good)), State::default().view());
@@ -193,7 +193,7 @@ fn a_secret_is_written_again_after_a_failure_or_a_deletion_and_is_not_trusted() 
 }
 
 #[tokio::test]
-async fn a_write_of_the_zone_does_not_undo_an_invalid_edit() {
+async fn zone_does_not_overwrite_an_object_with_an_invalid_edit() {
     let (kind, good, bad) = permission();
     let ClusterResource { put, address, .. } = objects::read(kind, &good, &place()).unwrap().unwrap();
     let write = crate::sides::Write {

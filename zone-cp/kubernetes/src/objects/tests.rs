@@ -56,7 +56,7 @@ fn given_back(mut object: DynamicObject) -> DynamicObject {
 }
 
 #[test]
-fn what_is_stored_comes_back_as_it_was() {
+fn resources_round_trip_through_kubernetes_objects() {
     let long = "x".repeat(100);
     let timeout = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]});
     let all = [
@@ -95,7 +95,7 @@ fn what_is_stored_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_people_write_gets_its_namespace_into_the_name() {
+fn user_object_name_gets_its_namespace_as_suffix() {
     let mut object = DynamicObject::new("slow", &Group::Usual.resource(Kind::MeshTimeout)).within("shop");
     object.data = json!({"spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}});
     let seen = read(Kind::MeshTimeout, &object, &place()).unwrap().unwrap();
@@ -141,7 +141,7 @@ fn only_the_namespace_of_the_installation_may_name_the_secrets_of_the_mesh() {
 }
 
 #[test]
-fn secrets_of_others_are_left_alone() {
+fn non_mesh_secrets_are_ignored() {
     let mut object = DynamicObject::new("tls", &Group::Usual.resource(Kind::Secret)).within("ursa-system");
     object.data = json!({"type": "kubernetes.io/tls", "data": {"value": "AAEC"}});
     assert_eq!(read(Kind::Secret, &object, &place()).unwrap(), None);

@@ -128,7 +128,7 @@ fn headless_service_gives_each_pod_the_protocol_of_the_name() {
 }
 
 #[test]
-fn check_lists_only_the_ports_that_nothing_calls_tcp() {
+fn check_lists_only_ports_that_default_to_tcp() {
     let ports = [("web", 80), ("peers", 7000), ("redis", 7001), ("main", 5432), ("https", 7002)];
     let service = with_ports("web", &ports.map(|(name, port)| (name, port, json!(port))));
     let found = zone(NEW, vec![service], &[&pod("web-1", true)]).findings();
@@ -153,7 +153,7 @@ fn selecting(name: &str, selector: Value, protocol: &str) -> Service {
 }
 
 #[test]
-fn declared_port_has_the_protocol_of_a_service_that_may_switch_to_it() {
+fn declared_port_takes_the_protocol_of_a_blue_green_service() {
     let green = labelled(json!({"color": "green", "slot": "b"}), json!([{"containerPort": 8080}]));
     for selector in [
         json!({"color": "blue"}),
@@ -167,7 +167,7 @@ fn declared_port_has_the_protocol_of_a_service_that_may_switch_to_it() {
 }
 
 #[test]
-fn service_that_may_switch_opens_no_port_and_overrules_none() {
+fn blue_green_service_opens_no_port_and_overrides_no_protocol() {
     let blue = || selecting("web", json!({"color": "blue"}), "grpc");
     let green = |ports| labelled(json!({"color": "green"}), ports);
     let declared = green(json!([{"containerPort": 8080}]));

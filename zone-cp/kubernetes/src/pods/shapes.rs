@@ -140,7 +140,7 @@ fn bare(name: &str, ip: &str, ready: bool) -> Pod {
 }
 
 #[test]
-fn a_pod_without_a_sidecar_gets_calls_only_where_plain_text_is_allowed() {
+fn pod_without_a_sidecar_gets_calls_only_where_plain_text_is_allowed() {
     let (own, left, starting) = (
         pod("web-1", true),
         bare("web-2", "10.0.0.8", true),
@@ -174,7 +174,7 @@ fn a_pod_without_a_sidecar_gets_calls_only_where_plain_text_is_allowed() {
 }
 
 #[test]
-fn a_service_enters_a_strict_mesh_only_when_a_sidecar_can_take_its_calls() {
+fn service_enters_a_strict_mesh_only_when_a_sidecar_can_take_its_calls() {
     let (old, mut zone) = (bare("web-0", "10.0.0.8", true), Zone::new(vec![service()]));
     assert_eq!(zone.with(&[&old, &pod("web-1", false)]), "");
     assert!(zone.get(Kind::MeshService, "web").is_none() && zone.get(Kind::Dataplane, "web-1").is_some());
@@ -183,7 +183,7 @@ fn a_service_enters_a_strict_mesh_only_when_a_sidecar_can_take_its_calls() {
 }
 
 #[test]
-fn an_ignored_service_is_told_if_its_pods_refuse_its_calls() {
+fn ignored_service_gets_an_event_if_its_pods_reject_its_calls() {
     let mut ignored = service();
     ignored.annotations_mut().insert("kuma.io/ignore".into(), "true".into());
     let mut zone = Zone::new(vec![ignored]);
@@ -204,7 +204,7 @@ fn past_the_limit_a_service_says_that_it_leaves_endpoints_out() {
 }
 
 #[test]
-fn a_service_without_a_selector_calls_the_pods_that_its_slices_list() {
+fn service_without_a_selector_calls_the_pods_that_its_slices_list() {
     let mut zone = Zone::new(vec![shaped("web", json!({"selector": null}))]);
     let (listed, other) = (pod("web-1", false), at("10.0.0.8", pod("web-2", true)));
     zone.list(&[("192.0.2.1", 5432)]);
@@ -243,7 +243,7 @@ fn a_service_without_a_selector_calls_the_pods_that_its_slices_list() {
 }
 
 #[test]
-fn a_port_with_two_names_is_reached_by_both() {
+fn port_with_two_names_is_reached_by_both() {
     let with_ports = |name: &str, ip: &str, number: u16| {
         let mut pod = at(ip, pod(name, true));
         let ports = json!([{"name": "http", "containerPort": number}, {"name": "metrics", "containerPort": number}]);
@@ -265,7 +265,7 @@ fn a_port_with_two_names_is_reached_by_both() {
 }
 
 #[test]
-fn a_pod_that_starts_or_terminates_is_told_from_one_that_has_failed() {
+fn starting_or_terminating_pod_is_distinguished_from_a_failed_one() {
     let mut zone = Zone::new(vec![service()]);
     let (ready, not_ready) = (pod("web-1", true), pod("web-1", false));
     let mut deleted = ready.clone();
@@ -290,7 +290,7 @@ fn a_pod_that_starts_or_terminates_is_told_from_one_that_has_failed() {
 }
 
 #[test]
-fn a_terminating_pod_gets_calls_only_if_they_have_no_other_way() {
+fn terminating_pod_gets_calls_only_as_a_last_resort() {
     let terminating = |ready| {
         let mut pod = pod("web-1", ready);
         pod.metadata.deletion_timestamp = serde_json::from_value(json!("2026-12-01T00:00:00Z")).unwrap();
@@ -320,7 +320,7 @@ fn a_terminating_pod_gets_calls_only_if_they_have_no_other_way() {
 }
 
 #[test]
-fn only_the_service_that_publishes_them_calls_pods_that_are_not_ready() {
+fn unready_pods_get_calls_only_with_publish_not_ready_addresses() {
     let mut zone = Zone::new(vec![service(), shaped("peers", json!({"publishNotReadyAddresses": true}))]);
     for ready in [false, true] {
         zone.with(&[&pod("web-1", ready)]);
@@ -331,7 +331,7 @@ fn only_the_service_that_publishes_them_calls_pods_that_are_not_ready() {
 }
 
 #[test]
-fn at_the_address_of_a_pod_a_port_means_what_it_means_without_the_mesh() {
+fn headless_pod_address_uses_ports_without_target_port_mapping() {
     let headless = |name, ports| shaped(name, json!({"clusterIP": "None", "ports": ports}));
     let first = headless(
         "a",
@@ -350,7 +350,7 @@ fn at_the_address_of_a_pod_a_port_means_what_it_means_without_the_mesh() {
 }
 
 #[test]
-fn a_service_is_told_of_each_field_that_works_differently() {
+fn service_gets_an_event_for_each_field_that_behaves_differently() {
     let dual = json!({"clusterIP": "fd00::9", "clusterIPs": ["fd00::9", "10.96.0.9"]});
     // The fields, the words of the event, and whether a Permissive MeshTLS ends the difference.
     for (fields, words, needs_strict) in [
@@ -378,7 +378,7 @@ fn a_service_is_told_of_each_field_that_works_differently() {
 }
 
 #[test]
-fn a_pod_takes_calls_at_both_addresses_and_at_the_ports_that_it_declares() {
+fn pod_takes_calls_at_both_addresses_and_at_the_ports_that_it_declares() {
     let mut zone = Zone::new(vec![service()]);
     zone.write(
         Kind::MeshMetric,
@@ -408,7 +408,7 @@ fn a_pod_takes_calls_at_both_addresses_and_at_the_ports_that_it_declares() {
 }
 
 #[test]
-fn a_pod_has_kumas_tags_only_in_a_mesh_that_came_from_kuma() {
+fn pod_has_kumas_tags_only_in_a_mesh_that_came_from_kuma() {
     use ursa_model::kuma_tags::{LABEL, PATH, SERVICE};
 
     let mut zone = Zone::new(vec![service(), shaped("admin", json!({"ports": [{"port": 90}]}))]);
@@ -442,7 +442,7 @@ fn a_pod_has_kumas_tags_only_in_a_mesh_that_came_from_kuma() {
 }
 
 #[test]
-fn a_mesh_can_keep_the_ports_without_a_service_closed() {
+fn mesh_can_keep_the_ports_without_a_service_closed() {
     let (mut zone, mut web) = (Zone::new(vec![service()]), pod("web-1", true));
     web.annotations_mut().insert("prometheus.io/port".into(), "9200".into());
     for (value, wanted) in [("declared", &[8080, 9200][..]), ("services", &[8080]), ("unknown", &[8080])] {

@@ -39,7 +39,7 @@ pub(super) fn service() -> Service {
 }
 
 #[test]
-fn a_pod_is_a_dataplane_and_the_service_before_it_a_service_of_the_mesh() {
+fn pod_becomes_a_dataplane_and_its_service_a_mesh_service() {
     let place = place();
     let mut state = State::default();
     state.apply(1, &Command::Init { history: HistoryId(1) });
@@ -115,7 +115,7 @@ fn dataplane(cluster: &Cluster) -> Put {
 }
 
 #[test]
-fn what_the_mesh_does_not_know_of_a_port_is_tcp() {
+fn unknown_port_protocol_defaults_to_tcp() {
     let mut cluster = Cluster::default();
     cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod("web-1", true)))));
     let cases = [
@@ -134,7 +134,7 @@ fn what_the_mesh_does_not_know_of_a_port_is_tcp() {
 }
 
 #[test]
-fn a_dataplane_is_where_the_node_of_its_pod_is() {
+fn dataplane_gets_the_topology_labels_of_its_node() {
     let node = |name: &str, zone: &str, heard: &str| -> Box<PartialObjectMeta<Node>> {
         let labels = json!({"topology.kubernetes.io/zone": zone, "kubernetes.io/hostname": name, "heard": heard});
         serde_json::from_value(json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": name, "labels": labels}, "status": {}}))
@@ -168,7 +168,7 @@ fn a_dataplane_is_where_the_node_of_its_pod_is() {
 }
 
 #[test]
-fn a_pod_that_cannot_be_in_the_mesh_is_told_of() {
+fn pod_with_an_invalid_address_is_reported() {
     let mut cluster = Cluster::default();
     let mut pod = pod("web-1", true);
     pod.status.as_mut().unwrap().pod_ip = Some("nowhere at all".into());
@@ -180,7 +180,7 @@ fn a_pod_that_cannot_be_in_the_mesh_is_told_of() {
 }
 
 #[test]
-fn a_pod_that_asks_another_control_plane_is_told_of() {
+fn pod_that_points_at_another_control_plane_is_reported() {
     let mut cluster = Cluster {
         addresses: vec!["https://ursa-zone-cp.ursa-system.svc:5678".into()],
         ..Cluster::default()
@@ -197,7 +197,7 @@ fn a_pod_that_asks_another_control_plane_is_told_of() {
 }
 
 #[test]
-fn a_pod_lists_what_it_may_call_and_a_wrong_list_leaves_it_in_the_mesh() {
+fn invalid_reachable_backends_are_reported_and_keep_the_pod_meshed() {
     let with_list = |text: &str| {
         let (mut cluster, mut pod) = (Cluster::default(), pod("web-1", true));
         pod.annotations_mut().insert(reachable::ANNOTATION.into(), text.into());
@@ -220,7 +220,7 @@ fn service_with(name: &str, second: u8, protocol: Option<&str>) -> Service {
 }
 
 #[test]
-fn the_oldest_service_that_names_a_protocol_decides_whatever_the_names_are() {
+fn oldest_service_that_names_a_protocol_decides_whatever_the_names_are() {
     let (http, tcp) = (Some("http"), Some("tcp"));
     // The protocol of the first Service, the age and protocol of the second, the resulting protocols of the port and of both
     // MeshServices, and which Service gets an event.
@@ -259,7 +259,7 @@ fn the_oldest_service_that_names_a_protocol_decides_whatever_the_names_are() {
 }
 
 #[test]
-fn the_oldest_pod_decides_the_mesh_of_a_service() {
+fn oldest_pod_decides_the_mesh_of_a_service() {
     for names in [["a", "b"], ["b", "a"]] {
         let pods = [(names[0], "old", 1), (names[1], "new", 2)].map(|(name, mesh, second)| {
             let mut pod = pod(name, true);
@@ -276,7 +276,7 @@ fn the_oldest_pod_decides_the_mesh_of_a_service() {
 }
 
 #[test]
-fn a_pod_or_service_that_becomes_invalid_keeps_its_resources() {
+fn pod_or_service_that_becomes_invalid_keeps_its_resources() {
     let place = Installation {
         namespace: "shop".into(),
         ..place()
@@ -314,7 +314,7 @@ fn a_pod_or_service_that_becomes_invalid_keeps_its_resources() {
 }
 
 #[test]
-fn the_address_of_an_ingress_keeps_the_labels_that_the_zone_derives() {
+fn address_of_an_ingress_keeps_the_labels_that_the_zone_derives() {
     let address = |labels: Labels| Put {
         key: ResourceKey::new(Kind::MeshZoneAddress, "default", "ingress").unwrap(),
         labels,

@@ -32,7 +32,7 @@ fn pod(hash: &str, image: &str, state: &str) -> Pod {
 }
 
 #[test]
-fn a_workload_is_done_only_when_its_old_pods_are_gone_and_its_new_ones_are_ready() {
+fn workload_is_done_only_when_its_old_pods_are_gone_and_its_new_ones_are_ready() {
     let state = |pods: &[Pod]| {
         let mut all = unsettled(pods.iter(), "example.com/ursa-proxy:2");
         all.remove(&("default".to_owned(), "shop/web".to_owned())).unwrap_or_default()
@@ -109,7 +109,7 @@ fn unready_pods_are_repaired_first_and_evictions_wait_for_each_other() {
 }
 
 #[test]
-fn a_trial_pod_is_no_replica_and_passes_only_with_a_started_sidecar() {
+fn trial_pod_matches_no_selector_and_passes_once_its_sidecar_starts() {
     let template = read(json!({
         "metadata": {"labels": {"app": "db"}, "annotations": {"kuma.io/container-patches": "large", "vault.example/inject": "true"}},
         "spec": {"serviceAccountName": "db", "priorityClassName": "high", "containers": [{"name": "db", "image": "postgres"}],
@@ -143,7 +143,7 @@ fn a_trial_pod_is_no_replica_and_passes_only_with_a_started_sidecar() {
 }
 
 #[test]
-fn a_restart_begins_only_if_its_strategy_keeps_the_budget() {
+fn restart_begins_only_if_its_strategy_keeps_the_budget() {
     let template = json!({"metadata": {"labels": {"app": "web"}}});
     let needs = |controller: Controller| (0..10).find(|allowed| controller.method(&budget("web", *allowed), &[]) == Ok(Method::Restart));
     let rolling = |surge: &str| json!({"rollingUpdate": {"maxSurge": surge, "maxUnavailable": "25%"}});

@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_literal_start_is_in_every_path_that_matches() {
+    fn literal_prefix_of_a_regex_is_in_every_matching_path() {
         for (pattern, start) in [
             ("^/admin/(?!public).*", "/admin/"),
             ("/api/(a|b)(?!x)", "/api/"),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_is_always_valid() {
+    fn widened_replacement_of_an_invalid_match_is_valid() {
         let regex = |value: &str| json!({"path": {"type": "RegularExpression", "value": value}});
         for given in [
             regex(""),

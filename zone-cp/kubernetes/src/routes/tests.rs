@@ -85,7 +85,7 @@ fn web() -> Value {
 }
 
 #[test]
-fn a_route_is_a_policy_for_the_callers_of_its_service() {
+fn http_route_becomes_a_policy_for_the_callers_of_its_service() {
     let rule = json!({
         "matches": [{"path": {"type": "PathPrefix", "value": "/v1/"}, "headers": [{"name": "X-Canary", "value": "yes"}]}],
         "filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-A", "value": "b"}]}}],
@@ -116,7 +116,7 @@ fn a_route_is_a_policy_for_the_callers_of_its_service() {
 }
 
 #[test]
-fn a_route_for_a_service_has_timeouts_and_reaches_all_zones() {
+fn route_for_a_service_has_timeouts_and_reaches_all_zones() {
     let to_port = |port: u32| {
         let backend = json!({"group": KUMA, "kind": "MeshMultiZoneService", "name": "everywhere", "port": port});
         let route = route(
@@ -139,7 +139,7 @@ fn a_route_for_a_service_has_timeouts_and_reaches_all_zones() {
 }
 
 #[test]
-fn a_consumer_needs_no_grant_for_the_parent_itself() {
+fn consumer_needs_no_grant_for_the_parent_itself() {
     let parent = json!({"group": "", "kind": "Service", "name": "vault", "namespace": "bank"});
     let route = route(
         "shop",
@@ -150,7 +150,7 @@ fn a_consumer_needs_no_grant_for_the_parent_itself() {
 }
 
 #[test]
-fn a_backend_in_another_namespace_takes_a_grant() {
+fn backend_in_another_namespace_needs_a_reference_grant() {
     let vault = json!({"backendRefs": [{"name": "vault", "namespace": "bank", "port": 443}]});
     let route = route("shop", web(), vault);
     let refused = read(&route, &[]);
@@ -165,7 +165,7 @@ fn a_backend_in_another_namespace_takes_a_grant() {
 }
 
 #[test]
-fn what_cannot_be_followed_is_said_and_others_words_stay() {
+fn unusable_route_gets_a_status_and_other_controllers_entries_stay() {
     let cases = [
         (
             json!({"group": "", "kind": "Service", "name": "nobody"}),
@@ -225,7 +225,7 @@ fn paths(made: &TranslatedRoute) -> Vec<(String, String)> {
 }
 
 #[test]
-fn of_equal_matches_that_of_the_oldest_route_counts_and_the_rest_is_not_found() {
+fn oldest_route_wins_equal_matches_and_unmatched_paths_get_404() {
     let path = |value: &str| json!({"path": {"type": "PathPrefix", "value": value}});
     let made_at = |name: &str, time: &str, paths: &[&str], to: &str| {
         let matches: Vec<Value> = paths.iter().map(|value| path(value)).collect();

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn service_label_reaches_the_next_release_before_the_switch() {
+    fn service_label_is_set_on_next_release_pods_before_the_switch() {
         for key in ["color", "slot", ROLLOUT_HASH] {
             assert_eq!(services_of(key, &pod(json!({"app": "pay", key: "b"}), "pay", 80), &[]), ["pay"]);
         }
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn service_label_does_not_reach_other_programs_or_versions() {
+    fn service_label_is_not_set_on_other_applications_or_versions() {
         let labels = |key: &str| json!({"app": "pay", key: "b"});
         for (key, other) in [
             ("version", pod(labels("version"), "pay", 80)),

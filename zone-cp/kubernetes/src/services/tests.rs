@@ -19,7 +19,7 @@ fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Installatio
 }
 
 #[test]
-fn a_service_joins_other_zones_only_in_its_own_namespace() {
+fn service_joins_other_zones_only_in_its_own_namespace() {
     let place = Installation {
         namespace: "ursa-system".into(),
         zone: "east".into(),
@@ -38,7 +38,7 @@ fn a_service_joins_other_zones_only_in_its_own_namespace() {
 }
 
 #[test]
-fn a_pod_listens_for_the_service_of_another_release_of_its_application() {
+fn selector_for_another_release_of_the_same_application_is_recognised() {
     let pod: Pod = serde_json::from_value(json!({"metadata": {"labels": {"app": "web", "rollouts-pod-template-hash": "new"}}})).unwrap();
     let may = |selector: Value| switch::is_other_version(&serde_json::from_value(json!({"spec": {"selector": selector}})).unwrap(), &pod);
     assert!(may(json!({"app": "web", "rollouts-pod-template-hash": "old"})));
@@ -47,7 +47,7 @@ fn a_pod_listens_for_the_service_of_another_release_of_its_application() {
 }
 
 #[test]
-fn a_pod_behind_a_headless_service_is_called_at_its_own_address() {
+fn pod_behind_a_headless_service_is_called_at_its_own_address() {
     let place = Installation {
         namespace: "ursa-system".into(),
         zone: "east".into(),

@@ -132,7 +132,7 @@ impl Both {
 }
 
 #[test]
-fn each_side_follows_the_other() {
+fn store_and_cluster_changes_sync_both_ways() {
     let mut both = Both::new();
     both.store(vec![Op::Put(put("a", Origin::Global, "1")), Op::Put(put("b", Origin::Zone, "1"))]);
     let own = both.write();
@@ -158,7 +158,7 @@ fn each_side_follows_the_other() {
 }
 
 #[test]
-fn old_news_bring_nothing_back() {
+fn stale_watch_events_do_not_resurrect_deleted_resources() {
     let mut both = Both::new();
     both.store(vec![Op::Put(put("a", Origin::Zone, "1"))]);
     let mut own = both.write();
@@ -175,7 +175,7 @@ fn old_news_bring_nothing_back() {
 }
 
 #[test]
-fn what_changes_during_a_refused_write_is_tried() {
+fn change_during_a_rejected_write_is_still_written() {
     let mut both = Both::new();
     let through = |both: &Both| both.sides.through() == both.state.view().revision();
     both.store(vec![Op::Put(put("a", Origin::Zone, "bad"))]);
@@ -196,7 +196,7 @@ fn what_changes_during_a_refused_write_is_tried() {
 }
 
 #[test]
-fn an_object_that_the_cluster_never_takes_holds_up_no_other() {
+fn permanently_rejected_object_blocks_no_other_write() {
     let mut both = Both::new();
     both.store(vec![Op::Put(put("big", Origin::Global, "1"))]);
     let fail = |both: &mut Both, written: Written| {
@@ -234,7 +234,7 @@ fn an_object_that_the_cluster_never_takes_holds_up_no_other() {
 }
 
 #[test]
-fn a_new_store_takes_everything_and_an_old_one_what_changed() {
+fn new_store_imports_all_objects_and_an_old_one_only_changes() {
     let mut both = Both::new();
     both.store(vec![
         Op::Put(put("a", Origin::Global, "1")),
@@ -263,7 +263,7 @@ fn a_new_store_takes_everything_and_an_old_one_what_changed() {
 }
 
 #[test]
-fn an_object_that_cannot_be_used_is_not_gone() {
+fn unparsable_object_is_not_treated_as_deleted() {
     let mut both = Both::new();
     let b = put("b", Origin::Zone, "1");
     both.store(vec![Op::Put(b.clone())]);
@@ -279,7 +279,7 @@ fn an_object_that_cannot_be_used_is_not_gone() {
 /// Two objects are missing from a list response: one was created after the list was read, and one was deleted before. Their versions do not
 /// show which of them was deleted.
 #[test]
-fn an_object_that_a_list_lacks_is_deleted_only_if_the_cluster_confirms_it() {
+fn object_that_a_list_lacks_is_deleted_only_if_the_cluster_confirms_it() {
     let mut both = Both::new();
     for name in ["older", "deleted", "newer"] {
         let news = both.kubectl(name, Some(put(name, Origin::Zone, "1")));

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_chart_lists_the_kinds_that_its_role_grants() {
+    fn chart_lists_the_kinds_that_its_role_grants() {
         let read = |name: &str| {
             let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/charts/ursa-zone/templates");
             std::fs::read_to_string(format!("{folder}/{name}")).unwrap()

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_closed_port_fails_with_the_chart_values_until_it_opens() {
+    async fn unreachable_webhook_port_fails_the_check_and_names_chart_values() {
         let outage = |length| [(created("answered"), 1), (failure(500, CLOSED), length), (created("answered"), 100)];
         let (finding, has_event) = after(30, &outage(100)).await;
         let Finding { verdict, advice, .. } = finding.unwrap();
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_dry_run_that_does_not_come_to_the_webhook_proves_nothing() {
+    async fn dry_run_that_misses_the_webhook_gives_an_unknown_status() {
         let of_another = failure(500, r#"failed calling webhook "other.example.com""#);
         for answers in [
             (created("sent"), 100),

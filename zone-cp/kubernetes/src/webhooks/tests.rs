@@ -174,7 +174,7 @@ async fn replaced_webhooks_come_back_with_an_event() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_rights_of_an_older_chart_are_enough() {
+async fn webhooks_are_restored_without_list_and_watch_permissions() {
     let zone = Zone::start(&["list", "watch"]);
     assert!(zone.gets_webhooks().await);
     zone.set(Some(Value::Null));
@@ -182,7 +182,7 @@ async fn the_rights_of_an_older_chart_are_enough() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deleted_object_is_reported_until_it_is_back() {
+async fn deleted_object_is_reported_until_it_is_back() {
     let mut zone = Zone::start(&[]);
     assert!(zone.gets_webhooks().await);
     zone.set(None);
@@ -198,7 +198,7 @@ async fn a_deleted_object_is_reported_until_it_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_permission_is_reported() {
+async fn missing_permission_is_reported() {
     let mut zone = Zone::start(&["patch"]);
     let event = zone.event().await;
     assert!(
@@ -230,7 +230,7 @@ async fn changes_of_other_controllers_stay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_controller_that_keeps_breaking_the_webhooks_causes_few_writes() {
+async fn controller_that_keeps_breaking_the_webhooks_causes_few_writes() {
     let zone = Zone::start(&[]);
     let begun = Instant::now();
     for _ in 0..50 {
@@ -252,7 +252,7 @@ async fn only_the_holder_of_the_lease_restores_webhooks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_webhooks_follow_the_service_of_all_replicas_at_once_and_without_a_warning() {
+async fn webhooks_switch_to_the_all_replicas_service_without_a_warning() {
     let mut zone = Zone::start(&[]);
     let mut server = zone.server.subscribe();
     for (exists, service) in [(true, "all"), (false, "active"), (true, "all")] {

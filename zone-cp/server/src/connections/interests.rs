@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn who_read_a_topic_is_concerned_also_if_it_changed_meanwhile() {
+    fn stream_is_stale_if_its_topic_changed_during_the_build() {
         let (mesh, mut interests) = (Arc::from("default"), Interests::default());
         let state = Arc::default();
         let note = |interests: &mut Interests, stream, read: &[Topic], built| {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_longer_than_is_remembered_looks_again() {
+    fn stream_older_than_the_change_log_is_fully_stale() {
         let (mesh, mut interests) = (Arc::from("default"), Interests::default());
         for world in 1..=300 {
             interests.publish(world, &changes(&[workload("a")]));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn only_endpoints_are_stale_if_nothing_else_changed_that_was_read() {
+    fn endpoint_change_alone_marks_only_endpoints_as_stale() {
         let (mesh, mut interests, state) = (Arc::from("default"), Interests::default(), Arc::default());
         let (called, other) = (Topic::Destination("a".into()), Topic::Destination("b".into()));
         let read = BTreeSet::from([called.clone(), workload("a")]);

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_proxies_whose_configuration_changes_count() {
+    async fn wait_counts_only_proxies_whose_configuration_changes() {
         let (connections, [changed, frozen, same, _other]) = zone(["changed", "frozen", "same", "other"]);
         publish(&connections, 6, &[&frozen]);
         build(&frozen, 6, 6, lag(5, Pending::Answer(XdsType::Listener)));
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_ends_the_wait_and_does_not_count_against_an_earlier_change() {
+    async fn refusal_ends_the_wait_and_does_not_count_against_an_earlier_change() {
         let (connections, [web]) = zone(["web"]);
         publish(&connections, 6, &[&web]);
         build(&web, 6, 6, None);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_proxy_that_has_just_connected_lags_and_one_that_leaves_is_not_waited_for() {
+    async fn proxy_that_has_just_connected_lags_and_one_that_leaves_is_not_waited_for() {
         let (connections, []) = zone([]);
         let new = connections.register(ProxyId::new("default", "new"), NewStream::default()).unwrap();
         assert_eq!(tally(&connections, only(3)).1, ["new"]);

@@ -13,7 +13,7 @@ fn from(port: u16, instance: Option<&str>) -> NewStream {
 }
 
 #[tokio::test]
-async fn the_newer_stream_wins_and_outlives_the_older_ones_end() {
+async fn newer_stream_stays_registered_when_the_older_closes() {
     let connections = Connections::default();
     let proxy = ProxyId::new("default", "dp-1");
     let first = connections.register(proxy.clone(), from(1, None)).unwrap();
@@ -26,7 +26,7 @@ async fn the_newer_stream_wins_and_outlives_the_older_ones_end() {
 }
 
 #[tokio::test]
-async fn only_the_host_of_a_connected_proxy_speaks_for_it() {
+async fn only_a_connected_proxys_own_address_may_act_for_it() {
     let connections = Connections::default();
     let proxy = ProxyId::new("default", "dp-1");
     let (own, other) = (Some([127, 0, 0, 1].into()), Some([127, 0, 0, 2].into()));
@@ -37,7 +37,7 @@ async fn only_the_host_of_a_connected_proxy_speaks_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_proxies_of_one_name_are_damped_and_one_that_reconnects_is_not() {
+async fn duplicate_proxy_name_is_throttled_but_a_reconnect_is_not() {
     let connections = Connections::default();
     let proxy = ProxyId::new("default", "dp-1");
     let mut held = Vec::new();
@@ -84,7 +84,7 @@ fn publish(connections: &Connections, revision: u64, concerned: &[&Registration]
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_wait_ends_when_all_that_stay_run_the_revision() {
+async fn wait_ends_when_all_connected_proxies_run_the_revision() {
     let connections = Connections::default();
     let streams: Vec<_> = ["a", "b", "c"]
         .iter()
@@ -112,7 +112,7 @@ async fn the_wait_ends_when_all_that_stay_run_the_revision() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_refuses_the_revision_holds_nobody_up_and_is_named() {
+async fn proxy_that_rejects_the_revision_is_named_and_not_awaited() {
     let connections = Connections::default();
     let [a, b] = ["a", "b"].map(|name| connections.register(ProxyId::new("default", name), from(1, None)).unwrap());
     let limit = Duration::from_secs(5);

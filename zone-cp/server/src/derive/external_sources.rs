@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn files_are_read_when_they_are_named_and_again_later() {
+    async fn referenced_files_are_read_and_reloaded_periodically() {
         let dir = tempfile::tempdir().unwrap();
         let (certificate, key) = (dir.path().join("ca.crt"), dir.path().join("ca.key"));
         std::fs::write(&certificate, "one").unwrap();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_woken_when_nothing_is_named() {
+    async fn reader_stays_idle_without_referenced_sources() {
         let mut reader = Reader::default();
         assert!(reader.of(State::default().view()).await.is_empty());
         assert!(within(Duration::from_secs(3600), reader.changed()).await.is_err());

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_check_reaches_everything_in_slices() {
+    fn full_check_covers_all_services_and_proxies_in_batches() {
         let services = (0..24).map(|number| ("default".into(), number.to_string().into())).collect();
         let proxies = (0..32).map(|number| ProxyId::new("default", &number.to_string())).collect();
         let (mut pending, mut passes) = (

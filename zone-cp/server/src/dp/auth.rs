@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_was_checked_before_keeps_all_its_limits() {
+    fn cached_token_is_still_checked_for_scope_and_revocation() {
         let now = OffsetDateTime::now_utc();
         let key = SigningKey::generate().unwrap();
         let claims = DataplaneClaims {

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_token_of_a_pod_vouches_only_for_the_dataplane_that_the_zone_made() {
+    fn token_of_a_pod_vouches_only_for_the_dataplane_that_the_zone_made() {
         let path = "/{{ .Namespace }}/{{ .ServiceAccount }}/{{ label \"app\" }}";
         let identity = from_value(json!({"spiffeID": {"path": path}, "provider": {"type": "Bundled"}})).unwrap();
         let unbound = |name: &str, lifecycle: &str| {

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_replaces_the_previous_one_and_names_only_inbounds() {
+    fn report_replaces_the_previous_one_and_names_only_inbounds() {
         let spec = json!({"networking": {"address": "192.0.2.1", "inbound": [{"port": 80, "name": "web"}, {"port": 81}]}});
         let kept = [("team", "a"), DISCONNECTED].map(|(key, value)| (key.to_owned(), value.to_owned()));
         let before = kept.iter().cloned().chain([PortFault::NotListening.label(80)]).collect();

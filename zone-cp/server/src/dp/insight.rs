@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_are_written_in_turn_and_refusals_at_once() {
+    fn counters_are_flushed_in_batches_and_rejections_at_once() {
         let (observed, view) = (Observed::default(), State::default().view().clone());
         let insights = Insights::new("east".parse().unwrap(), "test", observed.clone(), watch::channel(view.clone()).1);
         let proxies: Vec<ProxyId> = (0..=TOGETHER).map(|n| ProxyId::new("default", &format!("web-{n}"))).collect();

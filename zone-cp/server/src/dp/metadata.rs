@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn large_metadata_is_cut_and_what_matters_is_kept() {
+    fn oversized_metadata_is_truncated_and_keeps_the_version() {
         let version = Struct {
             fields: [(
                 "envoy".to_owned(),

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_question_reaches_whoever_waits_now_or_next() {
+    async fn admin_request_reaches_the_current_or_next_long_poll() {
         let (desk, proxy) = (AdminRequestBroker::default(), ProxyId::new("default", "web-1"));
         let reply = async |asked: Option<PendingRequest>| {
             let PendingRequest { id, request } = asked.unwrap();
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_newest_request_waits_and_nothing_stays_of_what_is_given_up() {
+    async fn only_the_newest_long_poll_waits_and_abandoned_requests_are_freed() {
         let (desk, proxy) = (AdminRequestBroker::default(), ProxyId::new("default", "web-1"));
         {
             let older = desk.next(&proxy);

@@ -350,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dataplane_with_its_own_ports_gets_the_ip_versions_of_its_sidecar() {
+    fn dataplane_with_its_own_ports_gets_the_ip_versions_of_its_sidecar() {
         for (given, expected) in [("", "DualStack"), ("IPv4", "IPv4")] {
             let proxying = |port: u16, mode: &str| json!({"redirectPortInbound": port, "ipFamilyMode": mode});
             let mut registered = Registered {

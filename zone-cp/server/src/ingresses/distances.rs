@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zone_is_further_at_once_and_nearer_after_five_minutes() {
+    fn zone_distance_rises_at_once_and_falls_after_five_minutes() {
         let (mut zones, west, now) = (ZoneDistances::default(), Arc::from("west"), Instant::now());
         assert!(zones.add(&west, now) && !zones.add(&west, now));
         for (seconds, millis, distance) in [

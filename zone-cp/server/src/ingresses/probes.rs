@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn some_misses_in_a_row_make_it_silent_and_one_answer_ends_that() {
+    fn consecutive_misses_mark_an_ingress_down_until_one_response() {
         let (mut probes, mut now) = (Probes::default(), Instant::now());
         probes.handle(Event::Wanted(ingresses([1])), now, 0.5);
         for answered in [false, false, true, false, false] {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_does_not_matter_any_more_is_forgotten() {
+    fn removed_ingress_is_no_longer_probed() {
         let (mut probes, mut now) = (Probes::default(), Instant::now());
         probes.handle(Event::Wanted(ingresses([1])), now, 0.5);
         for _ in 0..MISSES {
@@ -210,7 +210,7 @@ mod tests {
     proptest! {
         /// Each step changes the set of ingresses, ends the oldest running probe, or advances time.
         #[test]
-        fn misses_are_counted_and_probes_bounded(
+        fn misses_are_counted_and_concurrent_probes_are_bounded(
             steps in prop::collection::vec((0..8_u8, 0..400_u16, any::<bool>(), 0.0..1.0_f64), 1..400),
         ) {
             let (mut probes, mut now) = (Probes::default(), Instant::now());

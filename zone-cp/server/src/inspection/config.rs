@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_secrets_nothing_but_certificates_is_shown() {
+    fn config_dump_redacts_secrets_except_certificates() {
         let mut secret = json!({"name": "a", "tlsCertificate": {"certificateChain": {"inlineString": "C"}, "privateKey": {"inlineString": "K"}, "password": {}}});
         hide_key(&mut secret);
         let shown = json!({"certificateChain": {"inlineString": "C"}, "privateKey": {"inlineString": REDACTED}});

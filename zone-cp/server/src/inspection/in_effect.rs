@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_global_revision_is_found_among_the_zones_own_writes() {
+    fn global_revision_maps_to_a_span_of_zone_revisions() {
         let mut state = State::default();
         state.apply(1, &Command::Init { history: HistoryId(0xb) });
         // From revision 2 on: the origin of the written resource, if there is one, and the recorded global revision.

@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_caller_is_asked_beside_a_large_one_and_before_those_that_never_called() {
+    fn tap_budget_includes_small_callers_before_idle_ones() {
         let proxy = Resource::unstored(
             ResourceKey::new(Kind::Dataplane, "m", "p").unwrap(),
             Labels::new(),

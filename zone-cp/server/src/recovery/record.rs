@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_of_a_recovery_keeps_its_text() {
+    fn stored_recovery_record_format_round_trips_unchanged() {
         let text = r#"{"history":"h","hasSettled":true,"isPartial":true,"beganMs":5,"lostRoots":["pem"]}"#;
         assert_eq!(serde_json::to_string(&Record::of(state_with(text).view()).unwrap()).unwrap(), text);
     }

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_is_told_once_and_so_is_its_end() {
+    fn alarm_emits_one_event_at_its_start_and_one_at_its_end() {
         let mut told = BTreeMap::new();
         assert!(news(&mut told, vec![alarm(false)]).is_empty(), "a notice is no event");
         let begun = news(&mut told, vec![alarm(true)]);

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_of_minutes_and_a_week_of_hours_stay() {
+    fn archive_keeps_a_day_of_minutes_and_a_week_of_hours() {
         let mut rows = rows(2000, 200);
         let gone = rows.expire(NOW, u64::MAX);
         assert_eq!(gone.len(), 2000 - 25 * 60 + 200 - 169);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_larger_tier_makes_room() {
+    fn size_limit_evicts_from_the_larger_tier_first() {
         let mut rows = rows(100, 10);
         assert_eq!(rows.expire(NOW, 3000).len(), 80);
         assert_eq!(Tier::ALL.map(|tier| rows.since(tier)), [Some(NOW - 20 * 60), Some(NOW - 10 * 3600)]);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_hour_begins_with_its_first_minute() {
+    fn hourly_tier_begins_at_its_first_recorded_minute() {
         assert_eq!(rows(5, 1).since(Tier::Hours), Some(NOW - 300));
     }
 }

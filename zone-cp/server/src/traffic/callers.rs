@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn window_covers_the_records_the_history_and_this_process() {
+    fn caller_window_combines_stored_records_history_and_uptime() {
         let (callers, none) = (started_with(&[(0, OUTSIDE_CALL)]), Coverage::default());
         assert_eq!([0, 850].map(|from| ask(&callers, from, &none)), [Ok((1, 810)), Ok((0, 60))]);
         assert_eq!(ask(&callers, 0, &vec![(50, 200)].into()), Ok((1, 860)));

@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_told_by_edge_and_outcome() {
+    fn call_metrics_are_labelled_by_edge_and_outcome() {
         let mut counts = Counts {
             requests: 10,
             status_5xx: 2,

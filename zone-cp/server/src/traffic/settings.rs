@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_without_a_path_gets_that_of_metrics() {
+    fn otlp_endpoint_without_a_path_gets_v1_metrics() {
         let url = |endpoint: &str| {
             let otlp = Otlp {
                 endpoint: endpoint.to_owned(),

@@ -85,7 +85,7 @@ impl<'a> Proxy<'a> {
 }
 
 #[tokio::test]
-async fn a_sidecar_is_ready_only_with_its_routes() {
+async fn sidecar_is_ready_only_with_its_routes() {
     let zone = TestZone::start().await;
     let dataplane: Value = serde_json::from_str(&backend("dp-1")).unwrap();
     let mut sidecar = Proxy::connect(&zone, "dp-1", "backend", &dataplane["networking"]).await;
@@ -110,7 +110,7 @@ async fn a_sidecar_is_ready_only_with_its_routes() {
 }
 
 #[tokio::test]
-async fn an_egress_that_refuses_is_held_beside_a_good_one_but_a_sidecar_is_not() {
+async fn nacking_egress_is_withheld_beside_a_good_one_unlike_a_sidecar() {
     let zone = TestZone::start().await;
     // The inbound gives each proxy something to refuse.
     let sidecar = json!({"address": "127.0.2.10", "inbound": [{"port": 8080, "servicePort": 18080, "name": "http", "protocol": "http"}]});

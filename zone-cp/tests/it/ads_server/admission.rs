@@ -217,7 +217,7 @@ async fn bad_proxies_get_a_typed_refusal_and_change_nothing() {
 }
 
 #[tokio::test]
-async fn a_token_without_name_takes_no_other_proxys_place() {
+async fn nameless_token_cannot_replace_another_proxy() {
     let zone = TestZone::start().await;
     let (_keep, mut responses) = zone
         .stream(
@@ -248,7 +248,7 @@ async fn a_token_without_name_takes_no_other_proxys_place() {
 }
 
 #[tokio::test]
-async fn a_machine_of_a_fleet_is_disconnected_and_refused_when_its_place_is_deleted() {
+async fn fleet_machine_is_disconnected_and_rejected_when_its_slot_is_deleted() {
     const MACHINE: &str = "ursa.io/machine";
     let zone = TestZone::start().await;
     let place = json!({"purpose": "workload", "name": "backend", "digest": "0".repeat(64), "expires": "2036-01-01T00:00:00Z"});
@@ -328,7 +328,7 @@ async fn only_the_token_of_an_ingress_lets_a_proxy_carry_tunnels() {
 /// A MeshIdentity that needs a workload name is created after the stream began. The stream's token is not bound to a workload, so the proxy
 /// gets no certificate.
 #[tokio::test]
-async fn a_token_without_workload_never_gets_the_certificate_of_one() {
+async fn token_without_workload_never_gets_the_certificate_of_one() {
     let zone = TestZone::start().await;
     let (_one, mut bound) = zone
         .stream(

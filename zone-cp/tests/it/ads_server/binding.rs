@@ -45,7 +45,7 @@ async fn connect(zone: &TestZone, name: &str, tag: Option<(&str, &str)>, sends_d
 }
 
 #[tokio::test]
-async fn a_token_must_name_each_label_that_decides_the_id() {
+async fn token_must_name_each_label_that_decides_the_id() {
     let zone = TestZone::start().await;
     set_binding(&zone, "strict");
     for (name, selector, templates, needed) in [
@@ -81,7 +81,7 @@ async fn a_token_must_name_each_label_that_decides_the_id() {
 }
 
 #[tokio::test]
-async fn an_old_token_works_until_the_mesh_is_strict_and_then_gets_no_other_id() {
+async fn old_token_works_until_the_mesh_is_strict_and_then_gets_no_other_id() {
     let zone = TestZone::start().await;
     set_identity(&zone, json!({}), json!({"path": "/{{ label \"app\" }}"}));
     let _streams = [
@@ -111,7 +111,7 @@ async fn an_old_token_works_until_the_mesh_is_strict_and_then_gets_no_other_id()
 }
 
 #[tokio::test]
-async fn a_stored_egress_needs_the_token_of_an_egress() {
+async fn stored_egress_needs_the_token_of_an_egress() {
     let (zone, tag) = (TestZone::start().await, (LISTENER_ZONE_EGRESS, "enabled"));
     let listener = json!({"type": "ZoneEgress", "address": "127.0.2.2", "port": 10002, "name": "egress"});
     for (name, binding, lifecycle, is_refused) in [
@@ -135,7 +135,7 @@ async fn a_stored_egress_needs_the_token_of_an_egress() {
 }
 
 #[tokio::test]
-async fn a_certificate_in_kumas_form_needs_a_token_with_all_tags_even_in_a_lenient_mesh() {
+async fn certificate_in_kumas_form_needs_a_token_with_all_tags_even_in_a_lenient_mesh() {
     let zone = TestZone::start().await;
     set_binding(&zone, "lenient");
     set_identity(&zone, json!({}), json!({"trustDomain": MESH, "path": kuma_tags::PATH}));

@@ -11,7 +11,7 @@ use super::ingress_token;
 use crate::common::{MESH, TestZone, backend, put};
 
 #[tokio::test]
-async fn a_bad_bootstrap_request_gets_a_reason() {
+async fn bad_bootstrap_request_gets_a_reason() {
     let zone = TestZone::start().await;
     let token = zone.token_for("dp-1", "backend");
     let good = || json!({"mesh": MESH, "name": "dp-1", "dataplaneToken": token, "dataplaneResource": backend("dp-1")});
@@ -63,7 +63,7 @@ async fn a_bad_bootstrap_request_gets_a_reason() {
 /// If the xDS stream of a proxy would be rejected, its bootstrap request must be rejected too, so that the sidecar process sees the reason.
 /// Only Envoy sees the rejection of a stream.
 #[tokio::test]
-async fn what_would_refuse_the_stream_refuses_the_bootstrap_in_the_same_words() {
+async fn bootstrap_is_rejected_for_the_same_reasons_as_the_stream() {
     let zone = TestZone::start().await;
     let ask = async |token: &str, dataplane: &str| {
         let mut request = json!({"mesh": MESH, "name": "dp-1", "dataplaneToken": token, "dataplaneResource": dataplane});
@@ -153,7 +153,7 @@ async fn what_would_refuse_the_stream_refuses_the_bootstrap_in_the_same_words() 
 /// A standby control plane node forwards requests to the active node. The active node must accept them, although its certificate does not
 /// contain the host name that the proxy called.
 #[tokio::test]
-async fn a_proxy_may_call_any_node_of_the_zone() {
+async fn proxy_may_call_any_node_of_the_zone() {
     let zone = TestZone::start().await;
     let request = json!({"dataplaneToken": zone.token_for("dp-1", "backend"), "dataplaneResource": backend("dp-1")});
     let ask = async || {
@@ -171,7 +171,7 @@ async fn a_proxy_may_call_any_node_of_the_zone() {
 }
 
 #[tokio::test]
-async fn what_will_not_work_as_asked_for_is_said_in_the_answer() {
+async fn bootstrap_response_warns_of_settings_that_will_not_work() {
     let zone = TestZone::start().await;
     let warnings = async |token: &str, dataplane: Value| {
         let request = json!({"dataplaneToken": token, "dataplaneResource": dataplane.to_string(),
@@ -239,7 +239,7 @@ async fn what_will_not_work_as_asked_for_is_said_in_the_answer() {
 }
 
 #[tokio::test]
-async fn only_a_sidecar_that_can_ask_gets_destinations_on_demand() {
+async fn only_a_capable_sidecar_gets_on_demand_destinations() {
     let zone = TestZone::start().await;
     let mut dataplane: Value = serde_json::from_str(&backend("dp-1")).unwrap();
     dataplane["networking"]["transparentProxying"] = json!({"redirectPortOutbound": 15001});

@@ -20,7 +20,7 @@ use super::{ack, ingress_request, ingress_token, is_ready, take_all, with_instan
 use crate::common::{MESH, MemoryStore, TestZone, backend, first_request, put};
 
 #[tokio::test]
-async fn a_dataplane_is_ready_when_its_envoy_listens_and_not_any_more_when_it_drains() {
+async fn dataplane_is_ready_from_envoy_listening_until_it_drains() {
     let zone = TestZone::start().await;
     let token = zone.token_for("dp-1", "backend");
     let first = || first_request("default.dp-1", Some(&backend("dp-1")));
@@ -61,7 +61,7 @@ async fn a_dataplane_is_ready_when_its_envoy_listens_and_not_any_more_when_it_dr
 }
 
 #[tokio::test]
-async fn an_envoy_that_reconnects_during_its_start_gets_no_calls_before_it_listens() {
+async fn envoy_that_reconnects_during_its_start_gets_no_calls_before_it_listens() {
     let zone = TestZone::start().await;
     let token = |name: &str| zone.token_for(name, "backend");
     let first = |name: &str| with_instance(first_request(&format!("default.{name}"), Some(&backend(name))), name);
@@ -80,7 +80,7 @@ async fn an_envoy_that_reconnects_during_its_start_gets_no_calls_before_it_liste
 }
 
 #[tokio::test]
-async fn a_drain_is_answered_when_it_is_applied_and_the_next_run_starts_anew() {
+async fn drain_responds_once_applied_and_does_not_affect_the_next_process() {
     let zone = TestZone::start().await;
     let token = zone.token_for("dp-1", "backend");
     let first = |instance: &str| with_instance(first_request("default.dp-1", Some(&backend("dp-1"))), instance);
@@ -123,7 +123,7 @@ async fn a_drain_is_answered_when_it_is_applied_and_the_next_run_starts_anew() {
 /// In a rolling restart, the second proxy is stopped as soon as the first proxy reports ready. The control plane may not know yet that the
 /// first proxy is ready.
 #[tokio::test]
-async fn the_last_one_that_serves_is_not_withdrawn_before_its_successor_serves() {
+async fn last_serving_proxy_is_not_withdrawn_before_its_successor_is_ready() {
     let zone = TestZone::start().await;
     let token = |name: &str| zone.token_for(name, "backend");
     let first = |name: &str| with_instance(first_request(&format!("default.{name}"), Some(&backend(name))), name);
@@ -159,7 +159,7 @@ async fn the_last_one_that_serves_is_not_withdrawn_before_its_successor_serves()
 
 /// The last proxy of a service stays in the service's endpoints while it drains. Otherwise its callers would fail during the whole drain.
 #[tokio::test]
-async fn one_whose_calls_nobody_else_can_take_keeps_them() {
+async fn last_proxy_of_a_service_keeps_its_calls_while_draining() {
     let zone = TestZone::start().await;
     let token = |name: &str| zone.token_for(name, "backend");
     let first = |name: &str| with_instance(first_request(&format!("default.{name}"), Some(&backend(name))), name);
@@ -195,7 +195,7 @@ async fn one_whose_calls_nobody_else_can_take_keeps_them() {
 
 /// A proxy that rejected its configuration must not count as up to date, even though the control plane has nothing more to send to it.
 #[tokio::test]
-async fn a_drain_names_those_that_refused_or_were_not_told() {
+async fn drain_response_names_proxies_that_rejected_or_lag() {
     let zone = TestZone::start().await;
     let first = |name: &str| with_instance(first_request(&format!("default.{name}"), Some(&backend(name))), name);
     let token = |name: &str| zone.token_for(name, "backend");
@@ -226,7 +226,7 @@ async fn a_drain_names_those_that_refused_or_were_not_told() {
 
 /// A restarted sidecar connects while the drain request of its previous process still waits for a replacement proxy.
 #[tokio::test]
-async fn a_run_that_was_replaced_while_it_asked_does_not_end_the_next() {
+async fn pending_drain_of_a_replaced_process_does_not_drain_its_successor() {
     let zone = TestZone::start().await;
     let token = |name: &str| zone.token_for(name, "backend");
     let first = |name: &str, run: &str| with_instance(first_request(&format!("default.{name}"), Some(&backend(name))), run);
@@ -277,7 +277,7 @@ async fn looked(zone: &TestZone) {
 /// The drain request of an old sidecar process arrives late, while the restarted sidecar process is reconnecting. The new process must
 /// serve traffic again. But a process that sent the drain request itself must keep draining when it reconnects.
 #[tokio::test]
-async fn a_run_that_returns_warm_serves_unless_it_asked_to_drain_itself() {
+async fn reconnecting_process_serves_unless_it_requested_the_drain() {
     let zone = TestZone::start().await;
     let token = zone.token_for("dp-1", "backend");
     let first = |instance: &str| with_instance(first_request("default.dp-1", Some(&backend("dp-1"))), instance);
@@ -308,7 +308,7 @@ async fn a_run_that_returns_warm_serves_unless_it_asked_to_drain_itself() {
 }
 
 #[tokio::test]
-async fn a_run_that_asked_to_drain_stays_withdrawn_when_its_stream_comes_back() {
+async fn draining_process_stays_withdrawn_when_its_stream_reconnects() {
     let zone = TestZone::start().await;
     let (token, name) = (zone.token_for("dp-1", "backend"), "dp-1");
     let spec: serde_json::Value = serde_json::from_str(&backend(name)).unwrap();
@@ -379,7 +379,7 @@ async fn drained_ingress(answer: Others) -> (TestZone, Arc<FakeZones>, serde_jso
 }
 
 #[tokio::test]
-async fn the_drain_of_an_ingress_waits_for_what_the_other_zones_have() {
+async fn ingress_drain_waits_for_confirmation_by_other_zones() {
     let others = Others {
         confirmed: true,
         ..Others::default()
@@ -401,7 +401,7 @@ async fn the_drain_of_an_ingress_waits_for_what_the_other_zones_have() {
 }
 
 #[tokio::test]
-async fn without_the_globals_word_a_drain_takes_its_time_and_says_so() {
+async fn ingress_drain_without_the_global_waits_and_reports_unconfirmed() {
     let others = Others {
         reason: Some("the global control plane cannot be reached".into()),
         ..Others::default()
@@ -417,7 +417,7 @@ async fn without_the_globals_word_a_drain_takes_its_time_and_says_so() {
 }
 
 #[tokio::test]
-async fn of_a_sidecar_the_other_zones_know_nothing() {
+async fn sidecar_drain_does_not_consult_other_zones() {
     let told = Arc::new(FakeZones {
         answer: Others::default(),
         asked: Mutex::default(),

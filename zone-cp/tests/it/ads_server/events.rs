@@ -28,7 +28,7 @@ async fn until(zone: &TestZone, reason: Reason) -> Vec<Report> {
 }
 
 #[tokio::test]
-async fn a_proxy_that_is_refused_is_told_of_with_the_reason_and_how_often() {
+async fn rejected_proxy_emits_a_throttled_event_with_the_reason() {
     let zone = TestZone::start().await;
     let token = zone.token_for("other", "backend");
     for _ in 0..3 {
@@ -55,7 +55,7 @@ async fn a_proxy_that_is_refused_is_told_of_with_the_reason_and_how_often() {
 }
 
 #[tokio::test]
-async fn a_proxys_life_and_the_words_of_its_envoy() {
+async fn proxy_connect_nack_and_disconnect_emit_events() {
     let zone = TestZone::start().await;
     let token = zone.token_for("web", "backend");
     let (requests, mut responses) = zone.stream(Some(&token), first_request("default.web", Some(&backend("web")))).await;
@@ -83,7 +83,7 @@ async fn a_proxys_life_and_the_words_of_its_envoy() {
 }
 
 #[tokio::test]
-async fn what_a_proxys_configuration_lacks_is_told_once_whenever_it_changes() {
+async fn incomplete_configuration_emits_one_event_per_change() {
     let zone = TestZone::start().await;
     let mut dataplane: Value = serde_json::from_str(&backend("web")).unwrap();
     let to = |name: &str| json!({"kind": "MeshService", "name": name, "port": 80});

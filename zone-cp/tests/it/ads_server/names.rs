@@ -46,7 +46,7 @@ fn names(answer: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn a_new_service_has_a_name_as_soon_as_it_can_be_called() {
+async fn new_service_gets_a_dns_name_as_soon_as_it_is_callable() {
     let zone = TestZone::start().await;
     let generator = json!({"selector": {"meshService": {"matchLabels": {}}}, "template": "{{ .DisplayName }}.svc.mesh.local"});
     zone.store.put(vec![put(Kind::HostnameGenerator, "", "all", &[], generator)]);

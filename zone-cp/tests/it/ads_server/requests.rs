@@ -57,7 +57,7 @@ fn asking_for(names: usize) -> DeltaDiscoveryRequest {
 }
 
 #[tokio::test]
-async fn requests_are_whole_however_they_were_cut() {
+async fn requests_are_reassembled_from_any_chunk_size() {
     let sent = [asking_for(3), asking_for(0), asking_for(200)];
     let bytes: Vec<u8> = sent.iter().flat_map(on_the_wire).collect();
     for size in [1, 2, 7, 64, 1000, bytes.len()] {
@@ -70,7 +70,7 @@ async fn requests_are_whole_however_they_were_cut() {
 }
 
 #[tokio::test]
-async fn what_is_no_request_is_refused() {
+async fn malformed_grpc_frames_are_rejected() {
     let whole = on_the_wire(&asking_for(3));
     let mut compressed = whole.clone();
     compressed[0] = 1;

@@ -81,7 +81,7 @@ fn response(sizes: &[usize]) -> Parts {
 }
 
 #[tokio::test]
-async fn a_response_is_whole_and_comes_in_pieces() {
+async fn large_response_is_sent_complete_in_bounded_frames() {
     const FRAME: usize = 16 * 1024;
     for sizes in [vec![], vec![10], vec![1_000; 100], vec![10, 100_000, 10, 10], vec![FRAME; 3]] {
         let response = response(&sizes);
@@ -110,14 +110,14 @@ async fn a_response_is_whole_and_comes_in_pieces() {
 }
 
 #[tokio::test]
-async fn a_stream_ends_with_its_status_after_what_came_before() {
+async fn error_status_follows_the_earlier_responses() {
     let (pieces, code) = sent(vec![Ok(response(&[10])), Err(Status::unavailable("stopping")), Ok(response(&[]))]).await;
     assert_eq!((pieces.len(), code), (1, Code::Unavailable));
 }
 
 /// The status message must stay readable, because Envoy logs it without decoding it.
 #[tokio::test]
-async fn the_reason_for_an_end_can_be_read() {
+async fn grpc_status_message_stays_human_readable() {
     let reason = Status::unauthenticated("the token is for \"a\", not \"ü\": 100 % sure");
     let mut body = Server::new(Answers(vec![Err(reason.clone())]))
         .call(request())
@@ -162,7 +162,7 @@ impl DeltaAds for Silent {
 }
 
 #[tokio::test]
-async fn a_silent_stream_does_not_keep_what_it_has_sent() {
+async fn idle_stream_releases_the_sent_response() {
     let kept = Arc::new(());
     let mut body = Server::new(Silent(kept.clone())).call(request()).await.unwrap().into_body();
     body.frame().await.unwrap().unwrap();

@@ -10,7 +10,7 @@ use super::with_instance;
 use crate::common::{MESH, TestZone, backend, first_request, put};
 
 #[tokio::test]
-async fn a_proxy_registers_its_dataplane_and_shows_as_online() {
+async fn proxy_registers_its_dataplane_and_shows_as_online() {
     let zone = TestZone::start().await;
     let (_keep, mut responses) = zone
         .stream(
@@ -40,7 +40,7 @@ async fn a_proxy_registers_its_dataplane_and_shows_as_online() {
 /// A Dataplane and its insight must have the same name labels, because the global control plane builds their names from those labels.
 /// Otherwise it would not find the insight, and would show every Kubernetes proxy as offline.
 #[tokio::test]
-async fn an_insight_is_named_like_its_dataplane() {
+async fn insight_is_named_like_its_dataplane() {
     let zone = TestZone::start().await;
     let of_pod = [
         ("kuma.io/display-name", "web-1"),
@@ -65,7 +65,7 @@ async fn an_insight_is_named_like_its_dataplane() {
 }
 
 #[tokio::test]
-async fn a_newer_stream_of_a_proxy_takes_over() {
+async fn newer_stream_of_a_proxy_takes_over() {
     let zone = TestZone::start().await;
     let token = zone.token_for("dp-1", "backend");
     let (_one, mut older) = zone
@@ -87,7 +87,7 @@ async fn a_newer_stream_of_a_proxy_takes_over() {
 }
 
 #[tokio::test]
-async fn two_proxies_of_one_name_do_not_throw_each_other_out_for_ever() {
+async fn two_proxies_of_one_name_do_not_evict_each_other_forever() {
     let zone = TestZone::start().await;
     let token = zone.token_for("dp-1", "backend");
     let first = |instance: &str| with_instance(first_request("default.dp-1", Some(&backend("dp-1"))), instance);
@@ -116,7 +116,7 @@ async fn two_proxies_of_one_name_do_not_throw_each_other_out_for_ever() {
 /// After a restart, the control plane has a proxy's Dataplane, its service and the CA on disk, but no certificate for the proxy yet. It
 /// must not close the inbounds of a reconnecting proxy only because the certificate is still missing.
 #[tokio::test]
-async fn a_proxy_that_comes_back_is_never_without_a_certificate() {
+async fn proxy_that_comes_back_is_never_without_a_certificate() {
     let zone = TestZone::start().await;
     let identity = json!({"selector": {"dataplane": {"matchLabels": {}}},
         "provider": {"type": "Bundled", "bundled": {"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}}}});
@@ -138,7 +138,7 @@ async fn a_proxy_that_comes_back_is_never_without_a_certificate() {
 }
 
 #[tokio::test]
-async fn a_dataplane_that_is_deleted_under_its_proxy_comes_back() {
+async fn dataplane_that_is_deleted_under_its_proxy_comes_back() {
     let zone = TestZone::start().await;
     let token = zone.token_for("dp-1", "backend");
     let (_keep, mut responses) = zone

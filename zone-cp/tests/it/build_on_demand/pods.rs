@@ -74,7 +74,7 @@ fn named(snapshot: &ProxySnapshot, kind: XdsType, prefix: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_pods_change_concerns_only_the_sidecars_that_called_its_address() {
+fn pods_change_concerns_only_the_sidecars_that_called_its_address() {
     let mut zone = cluster("/run/web");
     let first = zone.world();
     let (snapshot, reads) = generate(&first, &demand(&["10.244.0.3", "10.244.0.9"]));
@@ -143,7 +143,7 @@ fn only_a_denial_of_all_calls_closes_the_undeclared_ports_of_a_pod() {
 }
 
 #[test]
-fn a_sidecar_with_a_list_calls_only_the_pods_of_its_services() {
+fn sidecar_with_a_list_calls_only_the_pods_of_its_services() {
     let mut zone = cluster("/run/web");
     for (service, expected) in [("cart", &["10.244.0.3:8080"][..]), ("backend", &[])] {
         put_pod(&mut zone, "web-1", 2, json!([{"kind": "MeshService", "name": service}]));
@@ -153,7 +153,7 @@ fn a_sidecar_with_a_list_calls_only_the_pods_of_its_services() {
 }
 
 #[test]
-fn an_address_waits_until_envoy_has_its_listeners_and_a_scan_gets_the_exact_list() {
+fn on_demand_address_is_held_until_envoy_has_its_listeners() {
     let world = cluster("/run/web").world();
     let waits = |demand: &Demand| {
         let listener = without_keys(XdsType::Listener, &generate(&world, demand).0.of(XdsType::Listener)[OUTBOUND]).unwrap();
@@ -176,7 +176,7 @@ fn an_address_waits_until_envoy_has_its_listeners_and_a_scan_gets_the_exact_list
 }
 
 #[test]
-fn a_service_with_only_ipv6_keeps_a_virtual_ip_from_the_zones_range() {
+fn service_with_only_ipv6_keeps_a_virtual_ip_from_the_zones_range() {
     let mut zone = cluster("/run/web");
     put_front(&mut zone, "cart", &["fd96::7"]);
     let mut empty = World::empty("east".parse().unwrap());
@@ -188,7 +188,7 @@ fn a_service_with_only_ipv6_keeps_a_virtual_ip_from_the_zones_range() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_takes_pods_and_services_in_both_families() {
+async fn envoy_accepts_pods_and_services_in_both_address_families() {
     let Some(binary) = binary() else { return };
     let (dir, ads) = (tempfile::tempdir().unwrap(), Ads::start().await);
     let mut zone = cluster(dir.path().to_str().unwrap());

@@ -41,7 +41,7 @@ fn ready(z: &Zone, identity: &str) -> (Value, String) {
 }
 
 #[test]
-fn an_operator_s_ca_below_others_issues_as_soon_as_it_is_whole() {
+fn provided_intermediate_ca_issues_once_its_secrets_exist() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), own_identity(&json!({}))]);
     z.settle(Timestamp(5));
@@ -90,7 +90,7 @@ fn an_operator_s_ca_below_others_issues_as_soon_as_it_is_whole() {
 }
 
 #[test]
-fn what_is_wrong_with_an_operator_s_ca_is_in_the_status() {
+fn invalid_provided_ca_is_reported_in_the_status() {
     let below_root = COMPANY.0.rsplit_once("subject=").unwrap().0;
     let domain = |name: &str| CertificateAuthority::generate(&name.parse().unwrap(), OffsetDateTime::now_utc()).unwrap();
     let (own, other) = (domain("default.west.mesh.local"), domain("other.local"));
@@ -138,7 +138,7 @@ fn what_is_wrong_with_an_operator_s_ca_is_in_the_status() {
 }
 
 #[test]
-fn identities_that_issue_nothing_say_so() {
+fn identity_that_cannot_issue_reports_not_ready() {
     let mut z = Zone::new();
     z.apply(vec![
         put(
@@ -173,7 +173,7 @@ fn identities_that_issue_nothing_say_so() {
 }
 
 #[test]
-fn a_status_without_messages_is_written_again() {
+fn stored_status_without_messages_is_rewritten() {
     let mut z = Zone::new();
     z.apply(vec![identity(json!({}))]);
     z.settle(Timestamp(5));
@@ -186,7 +186,7 @@ fn a_status_without_messages_is_written_again() {
 }
 
 #[test]
-fn a_proxy_changes_over_to_another_ca_when_everybody_knows_it_and_keeps_its_certificate_until_then() {
+fn proxy_switches_ca_only_after_all_proxies_trust_it() {
     let mut z = Zone::new();
     let files = [secret("mesh-ca", COMPANY.0.as_bytes()), secret("mesh-ca-key", COMPANY.1.as_bytes())];
     z.apply(
@@ -240,7 +240,7 @@ fn a_proxy_changes_over_to_another_ca_when_everybody_knows_it_and_keeps_its_cert
 }
 
 #[test]
-fn an_upgrade_alone_does_not_put_spire_in_force() {
+fn upgrade_alone_does_not_activate_a_stored_spire_identity() {
     let stored = |timeout: &str| {
         let spec = json!({"provider": {"type": "Spire", "spire": {"agent": {"timeout": timeout}}}});
         let Op::Put(mut stored) = put(Kind::MeshIdentity, "spire", spec, &[]) else {

@@ -56,7 +56,7 @@ impl Zone {
 }
 
 #[test]
-fn the_new_ca_is_trusted_then_issues_then_the_old_root_goes() {
+fn rotation_trusts_the_new_ca_then_issues_then_drops_the_old_root() {
     let mut z = zone();
     let old = z.ca("id-root-ca").unwrap();
     z.rotate(json!({"id": "1", "step": "Trust"}));
@@ -73,7 +73,7 @@ fn the_new_ca_is_trusted_then_issues_then_the_old_root_goes() {
 }
 
 #[test]
-fn an_abort_drops_an_unused_ca_and_keeps_a_used_one() {
+fn abort_drops_an_unused_ca_and_keeps_a_used_one() {
     let mut z = zone();
     let first = z.ca("id-root-ca").unwrap();
     for end in [
@@ -99,7 +99,7 @@ fn an_abort_drops_an_unused_ca_and_keeps_a_used_one() {
 }
 
 #[test]
-fn a_ca_is_warned_of_from_half_of_its_life_on_once_a_day() {
+fn aging_ca_warns_daily_from_half_its_lifetime() {
     let (z, mut aging) = (zone(), Aging::default());
     let mut after = |hours| aging.due_warnings(&z.world, OffsetDateTime::now_utc() + Duration::hours(hours));
     let year = 365 * 24;

@@ -175,7 +175,7 @@ impl Bed {
 }
 
 #[tokio::test]
-async fn a_ca_is_renewed_at_half_of_its_life_and_kept_while_the_signer_fails() {
+async fn ca_is_renewed_at_half_of_its_life_and_kept_while_the_signer_fails() {
     let mut bed = Bed::new();
     bed.signer.is_sealed.store(true, SeqCst);
     bed.ask(0).await;
@@ -204,7 +204,7 @@ async fn a_ca_is_renewed_at_half_of_its_life_and_kept_while_the_signer_fails() {
 }
 
 #[tokio::test]
-async fn another_issuer_signs_at_once() {
+async fn changed_issuer_signs_a_new_ca_at_once() {
     let mut bed = Bed::new();
     bed.ask(0).await;
     let first = bed.ca().unwrap();
@@ -214,7 +214,7 @@ async fn another_issuer_signs_at_once() {
 }
 
 #[tokio::test]
-async fn a_ca_without_its_root_waits_for_the_operators_mesh_trust() {
+async fn ca_without_its_root_waits_for_the_operators_mesh_trust() {
     let mut bed = Bed::new();
     bed.signer.hides_root.store(true, SeqCst);
     bed.ask(0).await;
@@ -231,7 +231,7 @@ async fn a_ca_without_its_root_waits_for_the_operators_mesh_trust() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ca_under_a_new_root_waits_until_other_zones_have_that_root() {
+async fn ca_under_a_new_root_waits_until_other_zones_have_that_root() {
     for is_confirmed in [true, false] {
         let mut bed = Bed::new();
         bed.ask(0).await;
@@ -255,7 +255,7 @@ async fn a_ca_under_a_new_root_waits_until_other_zones_have_that_root() {
 }
 
 #[tokio::test]
-async fn an_identity_whose_ca_was_never_signed_closes_no_proxy() {
+async fn identity_whose_ca_was_never_signed_is_not_enforced() {
     let mut bed = Bed::new();
     bed.configure(json!({"meshTrustCreation": "Disabled"}));
     bed.signer.is_sealed.store(true, SeqCst);

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_cluster_ips_are_listed_and_many_are_covered() {
+    fn few_cluster_ips_are_listed_and_many_become_cidr_ranges() {
         let covered = |addresses: Vec<IpAddr>, widest| Vec::from_iter(cover(&addresses, widest).into_iter().map(String::from));
         let from =
             |first: [u8; 4], count: u32| (0..count).map(move |step| IpAddr::from((u32::from_be_bytes(first) + 7 * step).to_be_bytes()));

@@ -57,7 +57,7 @@ fn colliding() -> (String, String) {
 }
 
 #[test]
-fn an_address_stays_while_its_service_does() {
+fn virtual_ip_is_stable_while_its_service_exists() {
     let (older, younger) = colliding();
     let (older, younger) = (service(&older, 1), service(&younger, 2));
     let mut directory = directory(Vec::new());
@@ -79,7 +79,7 @@ fn an_address_stays_while_its_service_does() {
 }
 
 #[test]
-fn a_name_that_two_want_is_the_first_ones_and_goes_on_to_the_other() {
+fn contested_hostname_goes_to_the_first_service_and_later_the_other() {
     let generators = vec![
         generator("a-multi", 1, "meshMultiZoneService", "{{ .DisplayName }}.mesh.local"),
         generator("b-services", 2, "meshService", "{{ .DisplayName }}.mesh.local"),
@@ -123,7 +123,7 @@ proptest! {
 
     /// Equal sets of services get equal hostnames and addresses, regardless of the order of earlier creations and deletions.
     #[test]
-    fn names_follow_from_what_is_there(steps in proptest::collection::vec((0_u8..12, any::<bool>()), 1..40)) {
+    fn hostnames_and_addresses_are_independent_of_creation_order(steps in proptest::collection::vec((0_u8..12, any::<bool>()), 1..40)) {
         let generators = vec![generator("all", 1, "meshService", "{{ .DisplayName }}.svc.mesh.local")];
         let mut directory = directory(generators.clone());
         let mut there = BTreeMap::new();
@@ -150,7 +150,7 @@ proptest! {
 }
 
 #[test]
-fn a_domain_exists_as_long_as_a_hostname_lies_below_it() {
+fn domain_exists_as_long_as_a_hostname_lies_below_it() {
     let mut directory = directory(vec![generator("local", 1, "meshService", "{{ .DisplayName }}.svc.mesh.local")]);
     let (a, b) = (service("a", 1), service("b", 2));
     for (before, after, exists) in [

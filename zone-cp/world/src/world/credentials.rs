@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_of_aws_is_read_in_the_forms_that_its_tools_write() {
+    fn key_of_aws_is_read_in_the_forms_that_its_tools_write() {
         let cloud = Cloud::Aws {
             region: String::new(),
             service: String::new(),

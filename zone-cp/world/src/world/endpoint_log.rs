@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_forgotten_or_foreign_marker_is_unknown() {
+    fn evicted_or_foreign_log_marker_gives_no_changes_list() {
         let (mut log, markers) = (EndpointLog::default(), Vec::from_iter((0..300).map(|_| Arc::new(()))));
         for (number, marker) in markers.iter().enumerate() {
             let topics = [Topic::AnyEndpoint, Topic::Behind(number.to_string().into())].into();

@@ -53,7 +53,7 @@ fn accept(machine: &mut Machine, event: Event) -> Vec<(XdsType, Arc<Batch>)> {
 }
 
 #[test]
-fn nothing_is_kept_of_names_that_a_client_never_said() {
+fn machine_tracks_no_names_that_the_client_never_requested() {
     let mut machine = Machine::new();
     machine.handle(ask(XdsType::Cluster, 0));
     machine.handle(Event::Snapshot(snapshot(["1"; 6])));
@@ -64,7 +64,7 @@ fn nothing_is_kept_of_names_that_a_client_never_said() {
 }
 
 #[test]
-fn clients_are_sent_one_list_of_what_changed_for_all() {
+fn clients_share_one_computed_change_list() {
     let (first, second) = (snapshot(["1"; 6]), snapshot(["1", "2", "1", "1", "1", "1"]));
     let [one, other] = [(); 2].map(|()| {
         let mut machine = Machine::new();
@@ -85,7 +85,7 @@ fn clients_are_sent_one_list_of_what_changed_for_all() {
 }
 
 #[test]
-fn endpoints_that_only_one_client_has_follow_their_cluster_too() {
+fn client_specific_endpoints_are_resent_after_their_cluster() {
     let [first, second] = ["1", "2"].map(|of_clusters| {
         let mut snapshot = of_versions(["1", of_clusters, "1", "1", "1", "1"]);
         let own = XdsResource::new(XdsType::Endpoint, "7", "own".into(), Vec::new());
@@ -127,7 +127,7 @@ fn response(machine: &mut Machine, event: Event) -> Box<Response> {
 }
 
 #[test]
-fn a_client_runs_a_snapshot_only_when_its_listeners_can_be_active() {
+fn client_runs_a_snapshot_only_when_its_listeners_can_be_active() {
     let mut machine = Machine::new();
     assert_eq!(machine.pending(), Some(Pending::Snapshot));
     machine.handle(Event::Snapshot(snapshot(["1"; 6])));
@@ -159,7 +159,7 @@ fn a_client_runs_a_snapshot_only_when_its_listeners_can_be_active() {
 }
 
 #[test]
-fn an_ingress_of_25_000_http_ports_gets_its_filters_and_a_larger_one_is_refused() {
+fn ingress_of_25_000_http_ports_gets_its_filters_and_a_larger_one_is_refused() {
     let refusal = |machine: &mut Machine, event| match machine.handle(event).pop()? {
         Action::Close(status) => Some(status.code()),
         Action::Send { .. } | Action::Report(_) => None,

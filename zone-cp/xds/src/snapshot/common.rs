@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_is_worked_out_once() {
+    fn diff_between_shared_snapshots_is_cached() {
         let nothing = Arc::default();
         let earlier = common(&[("a", "1"), ("b", "1"), ("c", "1")]);
         let now = common(&[("b", "1"), ("c", "2"), ("d", "1")]);

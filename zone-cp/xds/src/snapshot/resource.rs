@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_message_is_a_part_of_what_is_sent() {
+    fn encoded_resource_contains_the_message_bytes() {
         for message in [vec![], vec![7], vec![7; 200], vec![7; 20_000]] {
             let resource = XdsResource::new(XdsType::Cluster, "näme", "1".into(), message.clone());
             assert_eq!(resource.bytes, message);

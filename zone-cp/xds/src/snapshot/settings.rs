@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_to_say_is_an_empty_object() {
+    fn default_settings_serialize_with_empty_values() {
         let told = json!({"version": "", "observability": {"metrics": {}}});
         assert_eq!(Settings::default().json(), told);
     }

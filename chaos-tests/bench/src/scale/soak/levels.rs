@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steady_growth_fails_and_early_growth_passes() {
+    fn steady_memory_growth_fails_and_early_growth_passes() {
         let failed = |samples: Vec<u64>| {
             let mut report = Report::quiet("");
             Levels([("memory".to_owned(), samples)].into()).judge(&mut report);

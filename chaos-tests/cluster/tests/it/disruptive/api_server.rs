@@ -17,7 +17,7 @@ impl Drop for Thaw {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_change_reaches_the_zone_while_the_api_server_is_frozen() {
+async fn change_reaches_the_zone_while_the_api_server_is_frozen() {
     let cluster = Cluster::exclusive().await;
     let (mesh, global, zone) = (cluster.mesh("frozen").await, cluster.global().await, cluster.zone().await);
     timeouts::put(&global, &mesh, "all", "33s").await;

@@ -7,7 +7,7 @@ use crate::timeouts;
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn policies_stay_and_a_zone_without_its_state_gets_the_changes_of_both_sides() {
+async fn reinstall_keeps_policies_and_syncs_changes_of_both_sides() {
     let cluster = Cluster::exclusive().await;
     let (mesh, global) = (cluster.mesh("again").await, cluster.global().await);
     let shop = mesh.namespace("again").await;

@@ -53,7 +53,7 @@ async fn wait_for_proxies(cluster: &Cluster, mesh: &Mesh<'_>, count: usize) {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn no_change_is_lost_when_the_control_plane_is_killed_among_sixty() {
+async fn no_change_is_lost_when_the_control_plane_is_killed_during_writes() {
     let cluster = Cluster::exclusive().await;
     let (mesh, global) = (cluster.mesh("killed").await, cluster.global().await);
     let shop = mesh.namespace("killed").await;
@@ -95,7 +95,7 @@ async fn no_call_fails_while_the_control_plane_is_replaced_and_the_standby_takes
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn the_control_plane_starts_though_its_own_namespace_asks_for_sidecars() {
+async fn control_plane_starts_though_its_own_namespace_asks_for_sidecars() {
     let cluster = Cluster::exclusive().await;
     let system = cluster.system();
     system
@@ -109,7 +109,7 @@ async fn the_control_plane_starts_though_its_own_namespace_asks_for_sidecars() {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn the_label_returns_to_the_active_pod_when_somebody_moves_it() {
+async fn active_label_returns_to_the_active_pod_when_moved() {
     let cluster = Cluster::exclusive().await;
     let (system, name) = (cluster.system(), name(&cluster).await);
     let (active, pods) = wait_for_successor(&cluster, "").await;

@@ -131,7 +131,7 @@ async fn deny_at_an_undeclared_port() {
 
 #[tokio::test]
 #[ignore = "needs two clusters: make test-first-hour"]
-async fn four_commands_make_a_mesh_and_no_call_fails() {
+async fn four_command_quickstart_builds_a_mesh_without_failed_calls() {
     let page = read("docs/start/clusters.md");
     let blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let lines = Vec::from_iter(blocks.flat_map(str::lines));

@@ -171,7 +171,7 @@ async fn uninstall(steps: &Steps) {
 
 #[tokio::test]
 #[ignore = "needs an empty cluster: make test-first-hour TEST=application"]
-async fn ordinary_application_passes_the_four_commands_unharmed() {
+async fn ordinary_application_survives_the_four_command_quickstart() {
     let steps = &Steps::default();
     start_application(steps).await;
     tokio::join!(

@@ -143,7 +143,7 @@ async fn install_wrongly() {
 
 #[tokio::test]
 #[ignore = "needs Kuma and a cluster: make test-migration-cluster"]
-async fn a_cluster_moves_with_no_failed_call_and_nobody_let_in() {
+async fn cluster_migration_fails_no_call_and_admits_no_denied_caller() {
     let page = read("docs/guides/migrate-a-cluster.md");
     let blocks = Vec::from_iter(page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()));
     let [install, convert, apply, forth, back, check, remove, turn_off, identities] = blocks[..] else {

@@ -146,7 +146,7 @@ mod disruptive {
 
     #[tokio::test]
     #[ignore = "needs a cluster: make test-neighbours"]
-    async fn a_called_pod_and_every_server_outside_answer_without_the_zone() {
+    async fn known_pods_and_external_servers_stay_reachable_during_zone_outage() {
         let cluster = Cluster::exclusive().await;
         let shop = shop::secure_mesh(&cluster, "outage").await.namespace("outage").await;
         let outside = cluster.namespace("outside").await;

@@ -46,7 +46,7 @@ async fn upgrade(context: &str, release_and_chart: &str, value: &str) {
 
 #[tokio::test]
 #[ignore = "needs two awkward clusters: make test-platforms"]
-async fn the_page_installs_for_production_and_each_failure_names_its_value() {
+async fn production_guide_installs_and_each_failure_names_its_chart_value() {
     assert!(!setting("WORK", "").is_empty(), "WORK is not set: run `make test-platforms`");
     for heading in ["Install the global control plane", "Make a cluster a zone"] {
         let commands = blocks(heading).concat();

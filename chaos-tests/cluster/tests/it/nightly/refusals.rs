@@ -55,7 +55,7 @@ spec:
 
     #[tokio::test]
     #[ignore = "needs a cluster: make nightly"]
-    async fn good_pods_stay_through_a_restart_of_the_zone_until_the_cause_is_gone() {
+    async fn ready_pods_stay_ready_while_config_is_rejected_across_zone_restart() {
         let cluster = Cluster::exclusive().await;
         install_crds().await;
         let (mesh, release) = (secure_mesh(&cluster, "held").await, zone_release(&cluster).await);

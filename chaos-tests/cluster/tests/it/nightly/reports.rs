@@ -19,7 +19,7 @@ async fn apply(shop: &Namespace<'_>, kind: &str, app: &str, conf: &str) -> Comma
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_status_says_whether_the_policy_has_an_effect() {
+async fn status_says_whether_the_policy_has_an_effect() {
     let cluster = Cluster::shared().await;
     let shop = secure_mesh(&cluster, "effect").await.namespace("effect").await;
     let abort = "{ http: [{ abort: { httpStatus: 418, percentage: 100 } }] }";

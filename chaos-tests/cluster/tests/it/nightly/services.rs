@@ -368,7 +368,7 @@ async fn udp_arrives(shop: &Namespace<'_>, client: &str) {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-platforms"]
-async fn each_shape_works_as_without_the_mesh_or_has_an_event() {
+async fn each_service_type_works_unchanged_or_gets_an_event() {
     let cluster = Cluster::shared().await;
     let shop = secure_mesh(&cluster, "table").await.namespace("table").await;
     set_tls_mode(&shop, "Permissive").await;

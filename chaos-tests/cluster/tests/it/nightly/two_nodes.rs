@@ -207,7 +207,7 @@ async fn arrange(cluster: &Cluster) -> (Namespace<'_>, Traffic, Server) {
 
 #[tokio::test]
 #[ignore = "needs a cluster with two nodes: make test-kubernetes CHECKS=nodes"]
-async fn a_drain_loses_no_call() {
+async fn node_drain_loses_no_call() {
     let cluster = Cluster::exclusive().await;
     let (shop, traffic, _outside) = Box::pin(arrange(&cluster)).await;
     let system = cluster.system();
@@ -227,7 +227,7 @@ async fn a_drain_loses_no_call() {
 
 #[tokio::test]
 #[ignore = "needs a cluster with two nodes: make test-kubernetes CHECKS=nodes"]
-async fn calls_recover_when_a_node_dies_and_its_pods_call_again_when_it_is_back() {
+async fn calls_recover_after_node_failure_and_after_its_return() {
     let cluster = Cluster::exclusive().await;
     let (shop, traffic, _outside) = Box::pin(arrange(&cluster)).await;
     let system = cluster.system();

@@ -46,7 +46,7 @@ fn sidecar_image(pod: &Pod) -> &str {
 /// The nodes must have the sidecar's image under the tag `next` too.
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn a_broken_sidecar_stops_a_budget_holds_and_no_call_fails() {
+async fn sidecar_upgrade_stops_on_broken_image_and_respects_disruption_budget() {
     let cluster = Cluster::exclusive().await;
     let (mesh, global, release) = (
         secure_mesh(&cluster, "upgrade").await,

@@ -28,7 +28,7 @@ fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-platforms"]
-async fn all_pods_but_the_agents_take_the_values_at_the_top() {
+async fn top_level_values_apply_to_all_pods_except_agents() {
     let _cluster = Cluster::shared().await;
     let term = json!({"matchExpressions": [{"key": "pool", "operator": "Exists"}]});
     let values = json!({
@@ -108,7 +108,7 @@ async fn overlays_change_one_kind_of_pod_or_service() {
 
 #[tokio::test]
 #[ignore = "needs helm: make test-platforms"]
-async fn a_value_that_cannot_work_is_refused() {
+async fn value_that_cannot_work_is_refused() {
     for (values, reason) in [
         (
             json!({"podLabels": {"app.kubernetes.io/name": "mine"}}),
@@ -130,7 +130,7 @@ async fn a_value_that_cannot_work_is_refused() {
 
 #[tokio::test]
 #[ignore = "needs helm: make test-platforms"]
-async fn a_digest_pins_each_image() {
+async fn digest_pins_each_image() {
     let [plane, proxy] = ["a", "b"].map(|digit| json!({"tag": "1", "digest": format!("sha256:{}", digit.repeat(64))}));
     let all = template("global", &json!({"image": plane})).run().await
         + &template("zone", &json!({"image": plane, "dataPlane": {"image": proxy}}))

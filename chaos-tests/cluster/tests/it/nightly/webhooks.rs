@@ -12,7 +12,7 @@ use crate::shop::has_sidecar;
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
-async fn an_upgrade_of_the_zone_refuses_no_pod() {
+async fn upgrade_of_the_zone_refuses_no_pod() {
     let cluster = Cluster::exclusive().await;
     let shop = cluster.mesh("rolling").await.namespace("rolling").await;
     let (release, is_done) = (zone_release(&cluster).await, Cell::new(false));

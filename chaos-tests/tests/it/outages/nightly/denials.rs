@@ -12,7 +12,7 @@ use crate::outages::notifications::add_chat;
 use crate::outages::verdicts::items;
 
 #[tokio::test]
-async fn a_guard_pages_for_its_own_denials_and_not_for_those_of_its_application() {
+async fn mesh_denials_page_but_application_denials_do_not() {
     let Some(mut mesh) = Mesh::start().await else { return };
     let chat = add_chat(&mut mesh, "20s").await;
     let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "store"}, "sectionName": "http"});

@@ -50,7 +50,7 @@ async fn restart_zone(mesh: &mut Mesh, keeps_history: bool) {
 }
 
 #[tokio::test]
-async fn only_good_calls_or_a_user_end_an_incident() {
+async fn incident_is_resolved_only_by_successful_calls_or_a_user() {
     let Some(mut mesh) = Mesh::with_nodes(3).await else { return };
     let chat = add_chat(&mut mesh, "4s").await;
     add_open_service(&mut mesh, "shop").await;
@@ -130,7 +130,7 @@ async fn only_good_calls_or_a_user_end_an_incident() {
 }
 
 #[tokio::test]
-async fn a_zone_that_forgets_an_alarm_resolves_nothing_while_one_port_is_broken() {
+async fn alarm_lost_by_its_zone_stays_open_while_a_port_fails() {
     let Some(mut mesh) = Mesh::with_older_zones().await else { return };
     let chat = add_chat(&mut mesh, "4s").await;
     mesh.add_service("orders", 1).await;

@@ -11,7 +11,7 @@ use crate::outages::outside::add_open_service;
 use crate::outages::verdicts::items;
 
 #[tokio::test]
-async fn a_wait_for_all_fails_for_an_affected_lost_proxy_until_it_is_forgotten() {
+async fn wait_for_all_fails_for_an_affected_lost_proxy_until_it_is_forgotten() {
     let Some(mut mesh) = Mesh::with_older_zones().await else { return };
     add_open_service(&mut mesh, "shop").await;
     mesh.add_service("pay", 1).await;

@@ -122,7 +122,7 @@ fn lines(section: &BTreeSet<String>) -> Vec<&str> {
 }
 
 #[test]
-fn a_lock_keeps_the_seen_callers_and_a_later_one_opens_nothing() {
+fn lock_allows_observed_callers_and_relock_opens_nothing() {
     let bank = Scope { namespace: "bank", ..SHOP };
     let mut case = Case::added();
     let added = case.stored.clone();
@@ -233,7 +233,7 @@ fn second_lock_closes_a_kept_port_only_if_it_is_surely_unused() {
 }
 
 #[test]
-fn a_permission_for_machines_is_not_shown_as_allowing_calls_to_pods() {
+fn permission_for_machines_is_not_shown_as_allowing_calls_to_pods() {
     for (environment, shown) in [("kubernetes", 1), ("universal", 0)] {
         let mut policy = caller(SHOP, "a").resource;
         policy["spec"]["targetRef"]["labels"] = json!({ursa_model::labels::ENV: environment});

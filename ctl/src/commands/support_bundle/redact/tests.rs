@@ -75,7 +75,7 @@ fn no_text_field_of_any_kind_keeps_a_credential() {
 }
 
 #[test]
-fn only_the_listed_fields_of_any_kind_keep_a_text() {
+fn only_allowlisted_resource_fields_keep_their_text() {
     let mut paths = Vec::new();
     let parts = every_kind(&mut |path| {
         paths.push(path.to_owned());
@@ -167,7 +167,7 @@ fn no_message_keeps_a_secret_in_any_encoding() {
 }
 
 #[test]
-fn the_name_of_a_trace_collector_loses_its_url() {
+fn url_is_stripped_from_trace_collector_cluster_names() {
     let parts = |name: &str| {
         json!({
             "proxy/a/configDump": {"@type": "type.googleapis.com/envoy.config.cluster.v3.Cluster", "name": name},
@@ -180,7 +180,7 @@ fn the_name_of_a_trace_collector_loses_its_url() {
 }
 
 #[test]
-fn what_explains_a_fault_stays() {
+fn redaction_keeps_fields_needed_for_diagnosis() {
     let service = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "zebra"}});
     let cluster = json!({
         "@type": "type.googleapis.com/envoy.config.cluster.v3.Cluster", "name": "kri_msvc_shop_east__zebra_80", "type": "EDS",
@@ -235,7 +235,7 @@ fn add_words(path: &Path, words: &mut BTreeSet<String>) {
 
 /// A word that the list lacks is only a placeholder in a bundle, so a few may be missing.
 #[test]
-fn the_list_of_words_keeps_up_with_the_messages() {
+fn word_allowlist_covers_most_words_of_our_messages() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut used = BTreeSet::new();
     for folder in [

@@ -38,7 +38,7 @@ fn found(actor: &str, count: u64, pause: u64, ago: u64, ops: impl Fn(u64) -> Vec
 }
 
 #[test]
-fn a_loop_of_the_control_plane_is_found_after_a_minute_and_until_it_ends() {
+fn control_plane_rewrite_loop_is_reported_after_a_minute() {
     let address = |number| vec![put(Kind::MeshZoneAddress, "ingress", number % 2, 0)];
     let [message] = &found("", 400, 200, 0, address)[..] else {
         panic!("one finding is needed")
@@ -56,7 +56,7 @@ fn a_loop_of_the_control_plane_is_found_after_a_minute_and_until_it_ends() {
 }
 
 #[test]
-fn the_changes_of_a_user_count_only_after_ten_minutes() {
+fn user_rewrites_count_as_a_loop_only_after_ten_minutes() {
     let policy = |number| vec![put(Kind::MeshTimeout, "slow", number % 2, 0)];
     for pause in [50, 500, 3000] {
         assert_eq!(found("admin", 200, pause, 0, policy), [""; 0], "one write every {pause} ms");
@@ -69,7 +69,7 @@ fn the_changes_of_a_user_count_only_after_ten_minutes() {
 }
 
 #[test]
-fn pods_that_come_and_go_are_no_loop() {
+fn pod_churn_is_not_reported_as_a_rewrite_loop() {
     let pod = |number| put(Kind::Dataplane, &format!("web-{number}"), 0, 0);
     let counted = |number| vec![pod(number), put(Kind::MeshService, "web", 0, number % 2)];
     let listed = |number| vec![pod(number), put(Kind::MeshService, "web", number, 0)];

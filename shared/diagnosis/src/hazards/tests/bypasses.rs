@@ -24,7 +24,7 @@ fn limit(mesh: &mut Mesh, workload: &str, mode: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_passthrough_is_reported_where_calls_to_the_outside_are_not_redirected() {
+fn passthrough_is_reported_where_calls_to_the_outside_are_not_redirected() {
     let mut mesh = mesh(&[]);
     machine(&mesh, &[], reports());
     let open = ["Failed: ", "blocks nothing at vm in east", "--capture-all"];
@@ -51,7 +51,7 @@ fn a_passthrough_is_reported_where_calls_to_the_outside_are_not_redirected() {
 }
 
 #[test]
-fn a_closed_mesh_warns_of_machines_that_reach_the_outside() {
+fn closed_mesh_warns_of_machines_that_reach_the_outside() {
     let mut mesh = mesh(&[("ursa.io/outbound", "closed")]);
     machine(&mesh, &[], reports());
     one(&checked(&mesh, "guards"), &["Warning: ", "blocks nothing at vm in east"]);
@@ -60,7 +60,7 @@ fn a_closed_mesh_warns_of_machines_that_reach_the_outside() {
 }
 
 #[test]
-fn fail_open_without_a_permission_to_ask_fails_the_check() {
+fn fail_open_without_access_to_the_authorizer_fails_the_check() {
     let mut mesh = mesh(&[]);
     mesh.add_authorizer(true);
     none(&checked(&mesh, "authorization"));
@@ -76,7 +76,7 @@ fn fail_open_without_a_permission_to_ask_fails_the_check() {
 }
 
 #[test]
-fn a_denial_that_selects_only_an_ingress_is_reported() {
+fn denial_that_selects_only_an_ingress_is_reported() {
     for (workload, listener, sni, is_reported) in [
         ("edge", "ZoneIngress", "sni.msvc.default.east.db.tcp", true),
         ("edge", "ZoneEgress", "sni.msvc.default.east.db.tcp", true),

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_rule_for_http_needs_one_http_port_among_those_that_it_selects() {
+fn http_rule_has_no_effect_without_a_selected_http_port() {
     let rate = json!({"num": 1, "interval": "1s"});
     for (kind, conf, needs_http) in [
         (
@@ -37,7 +37,7 @@ fn a_rule_for_http_needs_one_http_port_among_those_that_it_selects() {
 }
 
 #[test]
-fn a_route_for_a_tcp_service_has_no_effect_unless_it_names_backends() {
+fn route_for_a_tcp_service_has_no_effect_unless_it_names_backends() {
     let mut mesh = mesh(&[]);
     add_opa(&mut mesh, "east", "");
     let mut route = |service: &str, conf: Value| {

@@ -11,7 +11,7 @@ fn identity(selector: &[(&str, &str)], path: Option<&str>) -> Value {
 }
 
 #[test]
-fn permissions_without_an_identity_are_told() {
+fn permissions_without_a_mesh_identity_get_a_warning() {
     let mut mesh = mesh(&[]);
     let idle = |mesh: &Mesh| {
         Vec::from_iter(
@@ -41,7 +41,7 @@ fn permissions_without_an_identity_are_told() {
 }
 
 #[test]
-fn a_write_that_takes_identities_away_is_told() {
+fn write_that_removes_identities_gets_a_warning() {
     let mesh = mesh(&[]);
     let key = |name: &str| ResourceKey::new(Kind::MeshIdentity, "default", name).unwrap();
     let put = |name: &str, selector: &[(&str, &str)]| {
@@ -69,7 +69,7 @@ fn a_write_that_takes_identities_away_is_told() {
 }
 
 #[test]
-fn a_template_that_gives_pods_of_two_namespaces_one_id_is_told() {
+fn spiffe_template_shared_across_namespaces_gets_a_warning() {
     let mut mesh = mesh(&[]);
     let by_workload = Some("/workload/{{ .Workload }}");
     let told = |mesh: &mut Mesh, spec: Value| write(mesh, Kind::MeshIdentity, "identity", Labels::new(), spec);

@@ -112,7 +112,7 @@ fn suggested(found: &Suggestions) -> Vec<String> {
 }
 
 #[test]
-fn target_follows_the_service_unless_a_pod_lacks_its_label() {
+fn permission_targets_the_service_label_unless_a_pod_lacks_it() {
     let mut mesh = Mesh::new();
     deploy(&mut mesh, "pay", &[]);
     for expected in ["service.ursa.io/pay=true web", "app=pay web"] {

@@ -41,7 +41,7 @@ fn endpoints_without_a_sidecar_are_named() {
 }
 
 #[test]
-fn a_pod_of_a_headless_service_is_found_by_its_names_and_its_address() {
+fn pod_of_a_headless_service_is_found_by_its_names_and_its_address() {
     let of_pod = [
         ("kuma.io/display-name", "db-0-hash"),
         ("k8s.kuma.io/is-headless-service", "true"),
@@ -62,7 +62,7 @@ fn a_pod_of_a_headless_service_is_found_by_its_names_and_its_address() {
 }
 
 #[test]
-fn a_service_outside_of_the_mesh_is_not_taken_for_its_namesake_in_another_namespace() {
+fn service_outside_of_the_mesh_is_not_taken_for_its_namesake_in_another_namespace() {
     let mesh = cluster(&[("kuma.io/display-name", "web")], json!({}));
     let explanation = mesh.why("client", "http://web.bank");
     assert_eq!(explanation.answer().outcome, Outcome::Unknown);
@@ -74,7 +74,7 @@ fn a_service_outside_of_the_mesh_is_not_taken_for_its_namesake_in_another_namesp
 }
 
 #[test]
-fn a_pod_is_found_by_either_address() {
+fn pod_is_found_by_either_address() {
     let mesh = cluster(&[("kuma.io/display-name", "web")], json!({}));
     let of_pod = [
         SHOP,

@@ -24,7 +24,7 @@ fn counts(calls: u64, bad: u64, reason: Reason) -> Counts {
 }
 
 #[test]
-fn no_call_should_work_while_most_calls_go_wrong() {
+fn why_does_not_predict_success_while_most_calls_fail() {
     let mesh = Mesh::new();
     let (error, denial, missing) = (Reason::GrpcStatus(13), Reason::Status(403), Reason::Status(404));
     for (service, reason, minute, latest, outcome) in [
@@ -89,7 +89,7 @@ fn only_counters_that_have_grown_lately_are_reported() {
 }
 
 #[test]
-fn the_limit_that_was_hit_is_named() {
+fn limit_that_was_hit_is_named() {
     let ends = Mesh::new().why("frontend", "backend").ends.unwrap();
     let (overflows, errors) = (counts(9, 3, Reason::Overflow), counts(9, 3, Reason::Status(500)));
     for (counter, name) in [("active", "`maxRequests`"), ("retry", "the retry budget or `maxRetries`")] {
@@ -118,7 +118,7 @@ fn the_limit_that_was_hit_is_named() {
 }
 
 #[test]
-fn an_authorization_service_whose_application_is_dead_is_the_cause() {
+fn authorization_service_whose_application_is_dead_is_the_cause() {
     let mut mesh = Mesh::new();
     mesh.add_authorizer(false);
     let ends = mesh.why("frontend", "backend").ends.unwrap();
@@ -129,7 +129,7 @@ fn an_authorization_service_whose_application_is_dead_is_the_cause() {
 }
 
 #[test]
-fn calls_that_all_get_400_point_at_the_protocol() {
+fn all_400_responses_suggest_a_protocol_mismatch() {
     let mesh = Mesh::new();
     let ends = mesh.why("frontend", "backend").ends.unwrap();
     for (bad, status, is_named) in [(20, 400, true), (5, 400, false), (20, 500, false)] {
@@ -149,7 +149,7 @@ fn calls_that_all_get_400_point_at_the_protocol() {
 }
 
 #[test]
-fn the_faults_that_a_sidecar_reports_are_named() {
+fn faults_that_a_sidecar_reports_are_named() {
     let with = |faults: &[(&str, &str)]| {
         let mesh = Mesh::new();
         let networking = json!({"address": "192.0.2.1", "inbound": [{"port": 8080, "name": "http", "protocol": "http"}]});
@@ -195,7 +195,7 @@ fn invalid_responses_are_named_while_callers_get_502() {
 }
 
 #[test]
-fn only_good_calls_after_a_disconnect_outrank_it() {
+fn only_later_successful_calls_override_a_proxy_disconnect() {
     let mesh = Mesh::new();
     for (ago, (calls, bad), works) in [(60, (20, 0), true), (60, (0, 0), false), (60, (20, 10), false), (3, (20, 0), false)] {
         let left = json!({"connectTime": EARLIER, "disconnectTime": Timestamp(NOW.0 - ago * 1000).rfc3339()});
@@ -212,7 +212,7 @@ fn only_good_calls_after_a_disconnect_outrank_it() {
 }
 
 #[test]
-fn a_mesh_passthrough_decides_about_a_host_outside() {
+fn mesh_passthrough_decides_calls_to_external_hosts() {
     let mut mesh = Mesh::new();
     let outcome = |mesh: &Mesh, host| mesh.why("frontend", host).answer().outcome;
     assert_eq!(outcome(&mesh, "api.example.test"), Outcome::Unknown, "it is not redirected");

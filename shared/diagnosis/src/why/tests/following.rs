@@ -87,7 +87,7 @@ impl Mesh {
 }
 
 #[test]
-fn a_call_is_judged_in_the_zones_to_which_a_drain_or_a_failover_moves_it() {
+fn call_is_judged_in_the_zones_to_which_a_drain_or_a_failover_moves_it() {
     let mut mesh = Mesh::with_both_zones();
     mesh.shut_west();
     mesh.expect("all", Outcome::Works, "");
@@ -110,7 +110,7 @@ fn a_call_is_judged_in_the_zones_to_which_a_drain_or_a_failover_moves_it() {
 }
 
 #[test]
-fn a_strategy_decides_which_zones_get_calls() {
+fn strategy_decides_which_zones_get_calls() {
     let mut mesh = Mesh::with_both_zones();
     let strategy = |mesh: &mut Mesh, locality: Value| {
         let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"localityAwareness": locality}}]});
@@ -129,7 +129,7 @@ fn a_strategy_decides_which_zones_get_calls() {
 }
 
 #[test]
-fn a_call_is_judged_at_the_backends_of_its_route() {
+fn call_is_judged_at_the_backends_of_its_route() {
     let mut mesh = Mesh::new();
     mesh.shut_west();
     let prefix = |value: &str| json!([{"path": {"type": "PathPrefix", "value": value}}]);
@@ -244,7 +244,7 @@ fn injected_faults_and_rate_limits_are_named() {
 }
 
 #[test]
-fn the_call_to_the_authorization_service_is_followed() {
+fn why_also_checks_the_call_to_the_authorization_service() {
     let mut mesh = Mesh::new();
     mesh.add_authorizer(false);
     mesh.expect("backend", Outcome::MayFail, "decide about each request");
@@ -259,7 +259,7 @@ fn the_call_to_the_authorization_service_is_followed() {
 }
 
 #[test]
-fn a_proxy_that_is_behind_leaves_the_verdict_open_in_both_directions() {
+fn proxy_with_stale_config_makes_the_outcome_unknown() {
     for proxy in ["frontend-1", "backend-west", "gate-1"] {
         let mut mesh = Mesh::new();
         let ingress = json!({"address": "192.0.2.9", "listeners": [{"type": "ZoneIngress", "port": 10001}]});

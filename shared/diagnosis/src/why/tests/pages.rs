@@ -27,7 +27,7 @@ fn way(mesh: &Mesh, service: &str) -> Value {
 }
 
 #[test]
-fn a_way_names_relay_egress_authorizer_and_plain_text() {
+fn call_path_names_relay_egress_authorizer_and_plain_text() {
     let mut mesh = Mesh::new();
     mesh.add_authorizer(true);
     let address = json!({"address": "192.0.2.9", "port": 10001});
@@ -47,7 +47,7 @@ fn a_way_names_relay_egress_authorizer_and_plain_text() {
 }
 
 #[test]
-fn a_policy_for_another_service_does_not_touch_this_one() {
+fn policy_for_another_service_does_not_affect_this_one() {
     let service = CalledService::find(&Mesh::new().catalog(), &WEST.parse().unwrap()).unwrap();
     let touches = |kind, spec: Value| service.is_touched_by(&Resource::unstored(key(kind, "x"), Labels::new(), spec));
     let named = |name| json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}});

@@ -84,7 +84,7 @@ fn allow_and_deny_undo_each_other_in_all_zones_or_in_one() {
 }
 
 #[test]
-fn a_caller_is_allowed_where_it_runs_and_denied_everywhere() {
+fn allow_covers_zones_where_the_caller_runs_and_deny_all_zones() {
     let mut mesh = Mesh::new();
     let both = ["east/workload/frontend", "west/workload/frontend"];
     assert_eq!(ids(&mut mesh, "deny frontend backend"), both);
@@ -99,7 +99,7 @@ fn a_caller_is_allowed_where_it_runs_and_denied_everywhere() {
 }
 
 #[test]
-fn a_shared_account_and_other_ports_are_named() {
+fn shared_service_account_and_other_ports_are_reported() {
     let mut mesh = Mesh::new();
     deploy(&mut mesh, "store", "shop");
     assert!(run(&mut mesh, "deny store backend").unwrap().same_identity.is_empty());
@@ -116,7 +116,7 @@ fn a_shared_account_and_other_ports_are_named() {
 }
 
 #[test]
-fn an_external_service_opens_only_itself_at_the_egress() {
+fn allowing_an_external_service_opens_only_its_sni_at_the_egress() {
     let mut mesh = Mesh::new();
     let spec = json!({"match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"}, "endpoints": [{"address": "192.0.2.7", "port": 80}]});
     mesh.store(Kind::MeshExternalService, "bank", Labels::new(), spec);
@@ -134,7 +134,7 @@ fn an_external_service_opens_only_itself_at_the_egress() {
 }
 
 #[test]
-fn wrong_names_are_refused_with_the_way_out() {
+fn unknown_names_are_rejected_with_advice() {
     let mut mesh = Mesh::new();
     deploy(&mut mesh, "orders", "shop");
     deploy(&mut mesh, "orders", "test");
@@ -155,7 +155,7 @@ fn wrong_names_are_refused_with_the_way_out() {
 }
 
 #[test]
-fn a_written_permission_gets_a_warning_only_for_a_near_miss() {
+fn permission_with_a_near_miss_spiffe_id_gets_a_suggestion() {
     let mut mesh = Mesh::new();
     deploy(&mut mesh, "orders", "shop-1");
     for (zone, path, workload, meant) in [
@@ -177,7 +177,7 @@ fn a_written_permission_gets_a_warning_only_for_a_near_miss() {
 }
 
 #[test]
-fn a_port_may_be_one_of_the_instances() {
+fn port_may_be_a_service_port_or_a_target_port() {
     let mut mesh = Mesh::new();
     deploy(&mut mesh, "orders", "shop");
     for (port, section) in [("80", "web"), ("8000", "web"), ("web", "web"), ("9000", "9000")] {
@@ -188,7 +188,7 @@ fn a_port_may_be_one_of_the_instances() {
 }
 
 #[test]
-fn a_proposed_permission_opens_only_the_called_port() {
+fn proposed_permission_opens_only_the_called_port() {
     let mut mesh = Mesh::new();
     mesh.delete(Kind::MeshTrafficPermission, "frontend");
     let inbound = json!([{"port": 5432}, {"port": 8080, "name": "http", "protocol": "http"}]);

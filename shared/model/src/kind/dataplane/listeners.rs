@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_finds_its_place_taken_is_told_with_who_has_it() {
+    fn listener_address_conflict_names_both_listeners() {
         let inbounds = json!([{"port": 80, "name": "a"}, {"port": 81, "name": "b"}]);
         for (address, more, field, holder, at) in [
             (
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wildcard_and_an_ingress_s_outbounds_are_told_and_places_of_their_own_are_not() {
+    fn wildcard_address_and_ingress_outbounds_get_warnings() {
         let wildcard = told("192.0.2.1", json!({"inbound": [{"port": 80, "address": "0.0.0.0"}]}));
         assert!(
             wildcard.len() == 1 && wildcard[0].contains("0.0.0.0 is not an address"),

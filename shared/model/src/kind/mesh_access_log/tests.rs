@@ -13,7 +13,7 @@ fn to(backend: Value) -> Value {
 }
 
 #[test]
-fn every_field_survives() {
+fn spec_with_every_field_round_trips() {
     let plain = json!({"type": "Plain", "plain": "%KUMA_MESH% %START_TIME%", "omitEmptyValues": true});
     let fields = json!({"type": "Json", "json": [{"key": "code", "value": "%RESPONSE_CODE%"}], "omitEmptyValues": false});
     let backend = json!({"kind": "MeshOpenTelemetryBackend", "labels": {"kuma.io/display-name": "collector"}});
@@ -33,7 +33,7 @@ fn every_field_survives() {
 }
 
 #[test]
-fn bad_ones_name_their_field() {
+fn invalid_spec_error_names_the_field() {
     let file = |format: Value| to(json!({"type": "File", "file": {"path": "/a", "format": format}}));
     let tcp = |address: &str| to(json!({"type": "Tcp", "tcp": {"address": address}}));
     let backend = json!({"kind": "MeshOpenTelemetryBackend", "labels": {"a": "b"}});
@@ -73,7 +73,7 @@ fn bad_ones_name_their_field() {
 }
 
 #[test]
-fn a_command_that_envoy_does_not_know_is_refused_when_written() {
+fn command_that_envoy_does_not_know_is_refused_when_written() {
     let format = json!({"type": "Json", "json": [{"key": "a", "value": "%KUMA_MESH% 100%"}, {"key": "b", "value": "%NO_SUCH%"}]});
     let spec = to(json!({"type": "Tcp", "tcp": {"address": "1.2.3.4:5", "format": format}}));
     canonical(spec.clone()).unwrap();

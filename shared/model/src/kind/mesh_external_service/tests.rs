@@ -18,7 +18,7 @@ fn inline(value: &str) -> Value {
 }
 
 #[test]
-fn what_is_left_out_has_its_default() {
+fn omitted_fields_get_their_defaults() {
     assert_eq!(
         canonical(json!({"match": {"port": 443}})),
         Ok(json!({"match": {"type": "HostnameGenerator", "port": 443, "protocol": "tcp"}}))
@@ -34,7 +34,7 @@ fn what_is_left_out_has_its_default() {
 }
 
 #[test]
-fn a_whole_one_stays_as_it_is() {
+fn spec_with_every_field_round_trips() {
     let secret = |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
     let whole = json!({
         "match": {"type": "HostnameGenerator", "port": 443, "protocol": "http"},
@@ -48,7 +48,7 @@ fn a_whole_one_stays_as_it_is() {
 }
 
 #[test]
-fn what_is_wrong_is_told_by_its_field() {
+fn invalid_spec_error_names_the_field() {
     let of = |more: Value| {
         let mut spec = json!({"match": {"port": 443}});
         spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());

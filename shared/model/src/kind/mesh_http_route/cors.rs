@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_is_a_scheme_a_host_and_a_port() {
+    fn origin_parses_into_scheme_host_and_port() {
         let read = |text| Origin::parse(text).map(|origin| (origin.host, origin.port));
         assert_eq!(read("https://a.test:443"), Some(("a.test", None)));
         assert_eq!(read("http://*.test:443"), Some(("*.test", Some(443))));

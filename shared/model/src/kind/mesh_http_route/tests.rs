@@ -30,7 +30,7 @@ fn backend(b: Value) -> Value {
 }
 
 #[test]
-fn the_demo_s_canary_is_canonical() {
+fn demo_canary_route_is_canonical() {
     let spec = json!({
         "targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": "frontend"}},
         "to": [{"targetRef": target(), "rules": [
@@ -59,7 +59,7 @@ fn schema_defaults_are_filled_in() {
 }
 
 #[test]
-fn every_field_survives() {
+fn spec_with_every_field_round_trips() {
     let spec = rule(
         json!({
             "path": {"type": "PathPrefix", "value": "/a/b"}, "method": "OPTIONS",
@@ -284,7 +284,7 @@ fn bad_targets_and_backends_name_their_field() {
 }
 
 #[test]
-fn the_sum_of_weights_is_bounded() {
+fn sum_of_weights_is_bounded() {
     let backend = json!({"kind": "MeshService", "labels": {"a": "b"}, "weight": u32::MAX});
     let with = |backends: Value| canonical(rule(json!({}), json!({"backendRefs": backends})));
     assert!(with(json!([backend])).is_ok());
@@ -292,7 +292,7 @@ fn the_sum_of_weights_is_bounded() {
 }
 
 #[test]
-fn numbers() {
+fn decimal_percentages_parse_to_millionths() {
     let text = |t: &str| IntOrString::String(t.into()).millionths();
     for (t, want) in [
         ("10.5", 10_500_000),
@@ -327,7 +327,7 @@ fn numbers() {
 }
 
 #[test]
-fn a_backend_s_section() {
+fn backend_section_is_its_section_name_or_port() {
     let section = |b: Value| serde_json::from_value::<BackendRef>(b).unwrap().section();
     assert_eq!(
         section(json!({"kind": "MeshService", "sectionName": "http", "port": 80})),
@@ -341,7 +341,7 @@ fn a_backend_s_section() {
 }
 
 #[test]
-fn matches_are_named_as_by_kuma() {
+fn match_hashes_equal_kumas() {
     let of = |matches: Value| hash_matches(&serde_json::from_value::<Vec<Match>>(matches).unwrap());
     let all = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
     assert_eq!(of(all), "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=");

@@ -17,7 +17,7 @@ fn to(kind: &str, conf: Value) -> Value {
 }
 
 #[test]
-fn every_field_survives() {
+fn spec_with_every_field_round_trips() {
     let locality = json!({
         "disabled": false,
         "localZone": {"affinityTags": [{"key": "k8s.io/node", "weight": 9000}, {"key": "k8s.io/az", "weight": 900}]},

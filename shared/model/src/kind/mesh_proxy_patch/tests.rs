@@ -13,7 +13,7 @@ fn of(modification: Value) -> Value {
 }
 
 #[test]
-fn every_field_survives() {
+fn spec_with_every_field_round_trips() {
     let patches = json!([{"op": "add", "path": "/a", "value": {"b": 1}}, {"op": "move", "path": "/a", "from": "/b"}]);
     let filter = json!({"match": {"origin": "inbound", "name": "a", "listenerName": "b", "listenerTags": {"c": "d"}}, "operation": "AddBefore", "value": "name: x"});
     let all = json!([
@@ -28,7 +28,7 @@ fn every_field_survives() {
 }
 
 #[test]
-fn bad_ones_name_their_field() {
+fn invalid_spec_error_names_the_field() {
     let patch = |patch: Value| of(json!({"cluster": {"operation": "Patch", "jsonPatches": [patch]}}));
     for (spec, want) in [
         (json!({}), ""),
@@ -74,7 +74,7 @@ fn bad_ones_name_their_field() {
 }
 
 #[test]
-fn what_is_no_message_of_envoys_is_refused_when_written() {
+fn invalid_envoy_message_is_rejected_on_write() {
     let spec = of(json!({"cluster": {"operation": "Add", "value": "name: a\nconnect_timeout: soon"}}));
     canonical(spec.clone()).unwrap();
     let found = Kind::MeshProxyPatch.written(&spec).unwrap_err();

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_and_nothing_else() {
+    fn pruning_deletes_only_the_oldest_backups() {
         let dir = tempfile::tempdir().unwrap();
         let newest = new_file(&dir.path().join("ursa")).unwrap();
         let dir = newest.parent().unwrap();

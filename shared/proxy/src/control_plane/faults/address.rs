@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_address_that_inbounds_need_can_be_lost() {
+    fn lost_address_is_reported_only_if_inbounds_bind_it() {
         for (address, inbounds, is_lost) in [
             ("203.0.113.9", json!([{"port": 80}]), true),
             ("127.0.0.1", json!([{"port": 80}]), false),

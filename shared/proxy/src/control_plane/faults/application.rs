@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn an_application_that_listens_gets_no_connection_and_one_that_stops_is_suspected() {
+    fn application_is_suspected_only_when_it_stops_listening() {
         for address in ["192.0.2.1:80", "0.0.0.0:80", "[::]:80"] {
             let mut application = application();
             application.count_failures(3);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn an_application_that_was_never_seen_is_suspected_once_for_new_failures() {
+    fn application_that_never_listened_is_suspected_once_per_new_failure() {
         let mut application = application();
         let suspected = [0, 2, 2].map(|failures| {
             application.count_failures(failures);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_moves_is_healthy_unless_its_clients_only_give_up() {
+    fn moving_accept_queue_is_healthy_unless_clients_only_give_up() {
         for (growth, fault) in [(0, None), (1, None), (2, Some(Fault::NotAccepting))] {
             let mut application = application();
             for check in 0..10 {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn an_application_hangs_while_its_queue_does_not_shrink() {
+    fn accept_queue_that_never_shrinks_means_a_hung_application() {
         let mut application = application();
         let mut hangs = |waiting| {
             assert_eq!(application.check(&at("0.0.0.0:80", waiting)), None);

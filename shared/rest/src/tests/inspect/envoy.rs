@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn each_path_is_a_question_with_its_parameters() {
+async fn each_admin_path_is_forwarded_with_its_parameters() {
     for server in [demo().await, at_global().await] {
         for (path, kind, question) in [
             ("xds", "application/json", json!({"about": "configDump", "includeEndpoints": false})),
@@ -61,7 +61,7 @@ async fn at_global() -> Server {
 }
 
 #[tokio::test]
-async fn strangers_and_mistakes_get_no_answer() {
+async fn unauthorized_or_invalid_admin_queries_are_rejected() {
     let server = at_global().await;
     for path in [
         "xds",

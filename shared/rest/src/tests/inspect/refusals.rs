@@ -4,7 +4,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_zone_says_where_to_ask() {
+async fn zone_redirects_global_only_requests_in_its_error() {
     let server = Server::zone().await;
     let mesh = json!({"type": "Mesh", "name": "shop"});
     let got = server.put("/meshes/shop", mesh).await.is(405).json();
@@ -30,7 +30,7 @@ async fn a_zone_says_where_to_ask() {
 
 /// The kumactl of Kuma 2.14 offers proxy types for tokens that Kuma 3.0 rejects.
 #[tokio::test]
-async fn proxies_have_one_type() {
+async fn token_request_rejects_kuma_2_proxy_types() {
     let server = Server::global().await;
     let ask = async |kind: &str| {
         server
@@ -55,7 +55,7 @@ async fn proxies_have_one_type() {
 
 /// If a restriction with a mistyped name were ignored, the token would be valid for every workload of the mesh.
 #[tokio::test]
-async fn token_requests_are_read_strictly() {
+async fn token_request_rejects_unknown_fields() {
     let server = Server::global().await;
     for (path, body, says) in [
         (

@@ -162,7 +162,7 @@ fn answers() -> Vec<(&'static str, Value, Vec<&'static str>)> {
 }
 
 #[tokio::test]
-async fn every_answer_has_what_kuma_s_clients_require() {
+async fn responses_have_all_fields_that_kuma_clients_require() {
     let server = demo().await;
     server.store(
         Kind::Dataplane,

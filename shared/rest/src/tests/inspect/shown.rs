@@ -122,7 +122,7 @@ async fn rules_of_an_inbound_end_with_the_strongest_policy() {
 }
 
 #[tokio::test]
-async fn http_routes_look_as_they_are_written() {
+async fn inspected_http_routes_match_the_written_rules() {
     let server = shop().await;
     let stock = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "stock"}});
     let rule = |path: &str, refs: Value| json!({"matches": [{"path": {"type": "PathPrefix", "value": path}}], "default": refs});
@@ -154,7 +154,7 @@ async fn http_routes_look_as_they_are_written() {
 }
 
 #[tokio::test]
-async fn a_proxy_without_outbounds_may_call_every_service() {
+async fn proxy_without_outbounds_may_call_every_service() {
     let server = shop().await;
     let outbound = json!({"kri": STOCK, "port": 7000, "protocol": "http", "proxyResourceName": STOCK});
     assert_eq!(get(&server, "_layout").await["outbounds"], json!([outbound]));
@@ -192,7 +192,7 @@ async fn listeners_are_named_as_in_envoy() {
 }
 
 #[tokio::test]
-async fn a_proxy_has_a_spiffe_id_once_its_identity_is_ready() {
+async fn proxy_has_a_spiffe_id_once_its_identity_is_ready() {
     let server = shop().await;
     let store = |name: &str, labels: Value, ready: &str| {
         let put = Put {

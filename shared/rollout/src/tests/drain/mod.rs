@@ -38,7 +38,7 @@ fn in_step(step: (Phase, u8), mut request: Value) -> Zones {
 }
 
 #[test]
-fn the_plan_lists_what_stays_and_what_the_others_carry() {
+fn drain_plan_lists_remaining_calls_and_load_on_other_zones() {
     let mut zones = Zones::new();
     let plan = zones.plan("east");
     let stays = Vec::from_iter(plan.stays.iter().map(|one| (&*one.name, one.calls_per_second, &*one.why)));
@@ -60,7 +60,7 @@ fn the_plan_lists_what_stays_and_what_the_others_carry() {
 }
 
 #[test]
-fn a_drill_takes_every_step_and_reports_each() {
+fn drill_takes_every_step_and_reports_each() {
     let mut zones = Zones::new();
     zones.ask("east", Goal::Drain, json!({"for": "10m"})).unwrap();
     for step in DRILL {
@@ -79,7 +79,7 @@ fn a_drill_takes_every_step_and_reports_each() {
 }
 
 #[test]
-fn calls_that_get_worse_in_any_step_go_back() {
+fn degraded_calls_in_any_step_roll_the_drain_back() {
     for step in DRILL {
         let mut zones = in_step(step, json!({"for": "1m"}));
         let (failing, back) = if step.0 == Phase::Undraining { ("east", 100) } else { ("west", 0) };
@@ -106,7 +106,7 @@ fn only_latency_beyond_the_allowance_rolls_back() {
 }
 
 #[test]
-fn a_zone_that_begins_to_fail_is_still_drained() {
+fn drain_continues_if_the_drained_zone_begins_to_fail() {
     let mut zones = in_step(DRILL[0], json!({}));
     zones.failing.insert("east");
     let record = zones.finish();
@@ -115,7 +115,7 @@ fn a_zone_that_begins_to_fail_is_still_drained() {
 }
 
 #[test]
-fn a_drain_that_moves_nothing_needs_force_and_is_no_passed_drill() {
+fn drain_that_moves_no_calls_needs_force_and_fails_as_drill() {
     let mut zones = Zones::new();
     zones.apply(vec![Op::delete(key(Kind::MeshMultiZoneService, "web"))]);
     let why = zones.ask("east", Goal::Drain, json!({})).unwrap_err();
@@ -126,7 +126,7 @@ fn a_drain_that_moves_nothing_needs_force_and_is_no_passed_drill() {
 }
 
 #[test]
-fn a_drain_whose_calls_do_not_leave_pauses_and_a_drill_fails() {
+fn calls_that_stay_in_the_zone_pause_a_drain_and_fail_a_drill() {
     let mut zones = in_step(DRILL[0], json!({}));
     zones.is_stuck = true;
     let record = zones.finish();
@@ -151,7 +151,7 @@ fn a_drain_whose_calls_do_not_leave_pauses_and_a_drill_fails() {
 }
 
 #[test]
-fn a_new_leader_in_any_step_watches_it_again_and_ends_as_told() {
+fn new_leader_restarts_the_bake_time_and_finishes_the_drill() {
     for step in DRILL {
         let mut zones = in_step(step, json!({"for": "10m"}));
         zones.pass(10);
@@ -166,7 +166,7 @@ fn a_new_leader_in_any_step_watches_it_again_and_ends_as_told() {
 }
 
 #[test]
-fn a_new_leader_compares_with_the_calls_before_the_drain() {
+fn new_leader_keeps_the_baseline_from_before_the_drain() {
     let mut zones = in_step(DRILL[1], json!({}));
     zones.is_leaderless = true;
     zones.failing.insert("west");
@@ -176,7 +176,7 @@ fn a_new_leader_compares_with_the_calls_before_the_drain() {
 }
 
 #[test]
-fn a_lost_zone_or_network_in_any_step_pauses_or_ends_as_told() {
+fn zone_or_network_loss_pauses_or_finishes_the_drill() {
     let steps = DRILL.into_iter().filter(|step| step.0 != Phase::Drained);
     let faults = [("east", true), ("east", false), ("west", true), ("west", false)];
     for (step, (zone, is_offline)) in steps.flat_map(|step| faults.map(|fault| (step, fault))) {
@@ -208,7 +208,7 @@ fn a_lost_zone_or_network_in_any_step_pauses_or_ends_as_told() {
 }
 
 #[test]
-fn a_drill_that_loses_a_zone_never_sends_calls_back_to_an_offline_one() {
+fn drill_that_loses_a_zone_never_sends_calls_back_to_an_offline_one() {
     for (step, zone) in DRILL.into_iter().flat_map(|step| [(step, "east"), (step, "west")]) {
         let mut zones = in_step(step, json!({"for": "1m"}));
         zones.offline.insert(zone);
@@ -227,7 +227,7 @@ fn a_drill_that_loses_a_zone_never_sends_calls_back_to_an_offline_one() {
 }
 
 #[test]
-fn zones_that_cannot_follow_are_named_and_need_force() {
+fn drain_needs_force_if_zones_are_offline_or_too_old() {
     let mut zones = Zones::new();
     (zones.older, zones.offline) = (["west"].into(), ["north"].into());
     zones.pass(1);
@@ -255,7 +255,7 @@ fn drains_that_together_would_empty_a_service_need_force() {
 }
 
 #[test]
-fn a_step_of_the_leader_and_a_request_of_a_person_never_both_apply() {
+fn leader_step_and_user_request_never_both_apply() {
     let mut zones = in_step(DRILL[0], json!({}));
     let late = zones.record().put("east", &zones.catalog().durable).unwrap();
     zones.ask("east", Goal::Undrain, json!({"now": true})).unwrap();
@@ -264,7 +264,7 @@ fn a_step_of_the_leader_and_a_request_of_a_person_never_both_apply() {
 }
 
 #[test]
-fn a_step_without_evidence_pauses_until_it_has_some() {
+fn drain_step_pauses_until_it_has_traffic_statistics() {
     type Fault = fn(&mut Zones);
     let faults: [(Fault, &str); 3] = [
         (|zones| zones.is_idle = true, "no call that this step could move"),
@@ -286,7 +286,7 @@ fn a_step_without_evidence_pauses_until_it_has_some() {
 }
 
 #[test]
-fn a_step_in_which_no_call_ever_worked_pauses() {
+fn step_in_which_no_call_ever_worked_pauses() {
     let mut zones = Zones::new();
     zones.failing = ["east", "west", "north"].into();
     zones.pass(100);
@@ -299,7 +299,7 @@ fn a_step_in_which_no_call_ever_worked_pauses() {
 }
 
 #[test]
-fn a_forced_drain_needs_neither_calls_nor_every_proxy() {
+fn forced_drain_needs_neither_calls_nor_every_proxy() {
     let mut zones = Zones::new();
     (zones.is_idle, zones.lagging) = (true, vec![lag("shop")]);
     zones.ask("east", Goal::Drain, json!({"force": true})).unwrap();
@@ -307,7 +307,7 @@ fn a_forced_drain_needs_neither_calls_nor_every_proxy() {
 }
 
 #[test]
-fn the_drain_of_a_relay_names_the_calls_that_still_need_its_ingress() {
+fn drain_of_a_relay_names_the_calls_that_still_need_its_ingress() {
     for request in [json!({}), json!({"now": true})] {
         let mut zones = Zones::new();
         zones.hide("west", "east");
@@ -325,7 +325,7 @@ fn the_drain_of_a_relay_names_the_calls_that_still_need_its_ingress() {
 }
 
 #[test]
-fn a_zone_that_calls_cannot_reach_takes_none() {
+fn unreachable_zone_takes_over_no_calls() {
     let mut zones = Zones::new();
     zones.unreachable = vec![("west", "west"), ("west", "north")];
     let takers = zones.plan("east").moves.remove(0).takers;
@@ -339,7 +339,7 @@ fn a_zone_that_calls_cannot_reach_takes_none() {
 }
 
 #[test]
-fn worse_calls_whose_confirmation_is_reported_late_go_back() {
+fn late_reported_degradation_still_rolls_the_drain_back() {
     let mut zones = in_step(DRILL[1], json!({}));
     zones.failing.insert("west");
     zones.pass(3);

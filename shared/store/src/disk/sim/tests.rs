@@ -12,7 +12,7 @@ fn disk_with(content: &[u8], seed: u64) -> (SimDisk, Arc<dyn DiskFile>) {
 }
 
 #[test]
-fn what_was_synced_survives_and_the_rest_may_not() {
+fn power_loss_keeps_synced_data_and_may_drop_the_rest() {
     let mut kept = 0;
     for seed in 0..200 {
         let (disk, file) = disk_with(b"safe", seed);
@@ -27,7 +27,7 @@ fn what_was_synced_survives_and_the_rest_may_not() {
 }
 
 #[test]
-fn a_name_needs_its_folder_synced() {
+fn rename_may_be_lost_without_a_folder_sync() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..200 {
         let (disk, file) = disk_with(b"old", seed);
@@ -43,7 +43,7 @@ fn a_name_needs_its_folder_synced() {
 }
 
 #[test]
-fn the_power_goes_at_the_chosen_call() {
+fn power_fails_at_the_chosen_call() {
     let (disk, file) = disk_with(b"x", 1);
     disk.power_off_in(1);
     file.write_at(1, b"y").unwrap();
@@ -54,7 +54,7 @@ fn the_power_goes_at_the_chosen_call() {
 }
 
 #[test]
-fn a_full_disk_takes_what_has_its_space_already() {
+fn full_disk_accepts_writes_into_reserved_space() {
     let (disk, file) = disk_with(b"old", 1);
     file.reserve(3, 1000).unwrap();
     disk.refuse(Some(ErrorKind::StorageFull));
@@ -76,7 +76,7 @@ fn a_full_disk_takes_what_has_its_space_already() {
 }
 
 #[test]
-fn a_read_only_disk_changes_nothing() {
+fn read_only_disk_changes_nothing() {
     let (disk, file) = disk_with(b"old", 1);
     file.reserve(3, 1000).unwrap();
     disk.refuse(Some(ErrorKind::ReadOnlyFilesystem));

@@ -50,7 +50,7 @@ fn is_refused(log: &Log<Text>) -> bool {
 /// The disk refuses writes several times, at random points. Acknowledged entries must be on disk and survive a power loss. All other
 /// entries must follow in order once there is space.
 #[test]
-fn a_disk_that_takes_nothing_is_waited_for() {
+fn appends_wait_while_the_disk_rejects_writes() {
     let (mut waited, mut rolled, mut lost) = (0, 0, 0);
     for seed in 0..300 {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -95,7 +95,7 @@ fn a_disk_that_takes_nothing_is_waited_for() {
 
 /// Because of preallocated space, the node notices a full disk while it can still write votes and purge the log.
 #[test]
-fn a_full_disk_is_known_early_and_still_takes_votes_and_marks() {
+fn full_disk_is_detected_while_votes_and_purges_still_fit() {
     let disk = SimDisk::new(1);
     let options = Options {
         segment_bytes: 1 << 20,
@@ -141,7 +141,7 @@ fn purging_works_on_a_full_disk_and_makes_room() {
 }
 
 #[test]
-fn a_sync_that_fails_for_want_of_space_is_the_end_all_the_same() {
+fn fsync_failure_for_lack_of_space_is_fatal() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     disk.fail_sync_with(0, ErrorKind::StorageFull);
@@ -153,7 +153,7 @@ fn a_sync_that_fails_for_want_of_space_is_the_end_all_the_same() {
 }
 
 #[test]
-fn a_vote_that_is_not_written_is_not_given() {
+fn vote_completes_only_after_it_is_written() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     disk.refuse(Some(ErrorKind::ReadOnlyFilesystem));
@@ -177,7 +177,7 @@ fn a_vote_that_is_not_written_is_not_given() {
 }
 
 #[test]
-fn a_log_that_is_closed_while_the_disk_takes_nothing_acknowledges_nothing() {
+fn log_closed_on_a_read_only_disk_acknowledges_nothing() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     disk.refuse(Some(ErrorKind::ReadOnlyFilesystem));

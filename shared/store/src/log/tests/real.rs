@@ -7,7 +7,7 @@ use crate::log::{Error, Failure, Log, Options, Vote};
 use crate::seal::Keys;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_writers_share_syncs_on_a_real_disk_and_all_is_found_again() {
+async fn concurrent_writers_share_syncs_and_all_entries_survive_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let options = Options {

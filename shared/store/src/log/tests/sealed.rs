@@ -53,7 +53,7 @@ fn no_acknowledged_entry_is_lost_at_any_power_loss_while_keys_change() {
 }
 
 #[test]
-fn nothing_is_in_the_clear() {
+fn encrypted_log_has_no_plaintext_on_disk() {
     let disk = SimDisk::new(1);
     append(&open(&disk).unwrap(), 0..5);
     assert!(holds(&disk, b"entry 1.3"), "without keys it is there");
@@ -68,7 +68,7 @@ fn nothing_is_in_the_clear() {
 }
 
 #[test]
-fn a_log_that_was_in_the_clear_is_sealed_anew() {
+fn plaintext_log_is_rewritten_encrypted() {
     let disk = SimDisk::new(1);
     append(&open(&disk).unwrap(), 0..20);
     let (disk, keys) = (disk.power_loss(), keys());
@@ -98,7 +98,7 @@ fn a_log_that_was_in_the_clear_is_sealed_anew() {
 }
 
 #[test]
-fn files_of_another_ring_are_refused_and_left_alone() {
+fn segments_of_another_key_ring_are_rejected_unchanged() {
     let disk = SimDisk::new(1);
     let mine = keys();
     let old = {
@@ -161,7 +161,7 @@ fn edited(bytes: &[u8], change: impl FnOnce(&mut Vec<Vec<u8>>)) -> Vec<u8> {
 }
 
 #[test]
-fn entries_cannot_change_places() {
+fn swapped_entries_fail_decryption() {
     let (disk, keys) = (SimDisk::new(1), keys());
     append(&open_with(&disk, &keys).unwrap(), 0..3);
     let disk = disk.power_loss();
@@ -182,7 +182,7 @@ fn entries_cannot_change_places() {
 }
 
 #[test]
-fn a_file_that_was_written_anew_is_checked_as_any_other() {
+fn damage_to_a_re_encrypted_segment_is_detected() {
     let (disk, keys) = (SimDisk::new(1), keys());
     append(&open_with(&disk, &keys).unwrap(), 0..20);
     keys.rotate().unwrap();
@@ -222,11 +222,11 @@ fn a_file_that_was_written_anew_is_checked_as_any_other() {
     }
 }
 
-/// Measures the cost of encryption: `cargo test -p ursa-store --release --lib sealing_costs -- --ignored --nocapture`.
+/// Measures the cost of encryption: `cargo test -p ursa-store --release --lib measure_encryption_cost -- --ignored --nocapture`.
 #[test]
 #[ignore = "a measurement"]
 #[allow(clippy::disallowed_types, reason = "it measures")]
-fn sealing_costs() {
+fn measure_encryption_cost() {
     use std::time::Instant;
     let ring = keys();
     let key = ring.active().unwrap();

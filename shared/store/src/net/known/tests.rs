@@ -30,7 +30,7 @@ fn open(disk: &SimDisk) -> KnownPeers {
 }
 
 #[tokio::test]
-async fn a_folder_once_met_is_the_only_one_ever_after() {
+async fn member_is_bound_to_its_first_data_folder() {
     let disk = SimDisk::new(1);
     let known = open(&disk);
     let introduce = |known| Err(Refusal::Introduce { node: 2, known });
@@ -50,7 +50,7 @@ async fn a_folder_once_met_is_the_only_one_ever_after() {
 
 /// A full disk is reported as a temporary problem, and not as a mistake of the caller.
 #[tokio::test]
-async fn a_full_disk_is_said_to_be_one() {
+async fn full_disk_is_reported_as_a_transient_error() {
     let disk = SimDisk::new(1);
     let known = open(&disk);
     disk.refuse(Some(ErrorKind::StorageFull));
@@ -64,7 +64,7 @@ async fn a_full_disk_is_said_to_be_one() {
 }
 
 #[tokio::test]
-async fn a_copy_is_one_however_often_it_was_started() {
+async fn copied_data_folder_is_rejected_however_often_it_starts() {
     let known = open(&SimDisk::new(1));
     for instance_id in 1..=3 {
         known
@@ -93,7 +93,7 @@ async fn a_copy_is_one_however_often_it_was_started() {
 }
 
 #[tokio::test]
-async fn programs_that_keep_no_past_are_judged_by_their_number_until_they_do() {
+async fn older_peers_without_instance_ids_are_checked_by_start_count() {
     let known = open(&SimDisk::new(1));
     known.meet(2, old(instance(20, 3, 1))).await.unwrap();
     assert_eq!(known.meet(2, old(instance(20, 2, 9))).await, Err(Refusal::OlderCopy { node: 2 }));
@@ -117,7 +117,7 @@ async fn programs_that_keep_no_past_are_judged_by_their_number_until_they_do() {
 }
 
 #[tokio::test]
-async fn a_file_of_the_first_form_is_read_and_half_an_entry_is_not() {
+async fn first_peers_file_format_is_read_and_partial_entries_are_rejected() {
     let disk = SimDisk::new(1);
     drop(open(&disk));
     let text = format!(r#"{{"2":{{"folder":"{}","start":3,"boot":"{}"}}}}"#, id(20), id(1));
@@ -141,7 +141,7 @@ async fn a_file_of_the_first_form_is_read_and_half_an_entry_is_not() {
 /// folder must never be rejected, and its list of instance ids must stay short. A node that runs on a copy of the folder must be rejected,
 /// once the peer has recorded a newer process on the original folder.
 #[tokio::test]
-async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
+async fn crash_looping_node_is_never_mistaken_for_a_copy() {
     let mut rng = 7_u64;
     let mut draw = |n: u64| {
         rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -199,7 +199,7 @@ async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
 }
 
 #[test]
-fn what_a_member_said_counts_however_many_starts_died_since() {
+fn confirmed_instance_id_is_kept_across_many_crashed_starts() {
     let mut ours = Vec::new();
     for instance_id in 1..100 {
         ours = possible(&ours, (instance_id > 1).then_some(id(1)), id(instance_id));

@@ -133,7 +133,7 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_000_000);
 
     #[test]
-    fn a_token_is_for_one_node_once_and_for_a_time() {
+    fn join_token_is_single_use_per_node_and_expires() {
         let mut ledger = Ledger::default();
         let (mine, theirs) = (Uuid::from_u128(1), Uuid::from_u128(2));
         assert_eq!(ledger.take(4, "x", mine, NOW), Err(Objection::NotInvited { node: 4 }));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_of_members_keeps_its_text() {
+    fn stored_member_record_format_round_trips_unchanged() {
         let read = |text: &str| {
             Ledger::of(
                 &View::default()
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_id_was_never_used() {
+    fn node_ids_are_never_reused() {
         let mut ledger = Ledger::default();
         assert_eq!(ledger.next_id([1, 3].into_iter()), 4);
         ledger.left.insert(6);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn old_tokens_are_forgotten() {
+    fn expired_join_tokens_are_pruned() {
         let mut ledger = Ledger::default();
         ledger.invite(4, "a:1".to_owned(), NOW, 1000);
         ledger.invite(5, "a:2".to_owned(), Timestamp(NOW.0 + 2000), 1000);

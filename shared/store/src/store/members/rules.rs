@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn no_step_takes_the_majority_away() {
+    fn membership_change_that_loses_quorum_is_rejected() {
         let all = group_state(&[1, 2, 3], &[4], &[1, 2, 3, 4]);
         assert_eq!(without(&all, 3).unwrap(), BTreeSet::from([1, 2]));
         assert_eq!(with_voter(&all, 4, None).unwrap(), BTreeSet::from([1, 2, 3, 4]));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_moves_is_away_for_a_while() {
+    fn node_may_move_only_if_quorum_survives_its_absence() {
         assert_eq!(may_be_away(&group_state(&[1, 2, 3], &[4], &[1, 2, 3]), 2), Ok(()));
         assert_eq!(
             may_be_away(&group_state(&[1, 2, 3], &[4], &[1, 2]), 3),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_belongs_to_one() {
+    fn address_of_another_member_is_rejected() {
         let all = group_state(&[1, 2], &[], &[]);
         assert_eq!(check_address(&all.nodes, 2, "n2:1"), Ok(()));
         assert!(matches!(

@@ -15,7 +15,7 @@ use crate::support::nodes::{Group, lose, patient, timings};
 use crate::support::{value, write};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_write_after_the_leader_died_is_taken() {
+async fn write_right_after_leader_failure_succeeds() {
     let mut group = Group::of_three_with(timings()).await;
     for round in 0..3 {
         let leader = group.leader().await;
@@ -33,7 +33,7 @@ async fn the_next_write_after_the_leader_died_is_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_follower_returns_without_deposing_the_leader() {
+async fn isolated_follower_returns_without_deposing_the_leader() {
     let group = Group::of_three().await;
     let leader = group.leader().await;
     let follower = leader % 3 + 1;
@@ -57,7 +57,7 @@ async fn an_isolated_follower_returns_without_deposing_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_does_not_reach_the_leader_asks_through_the_third() {
+async fn node_cut_off_from_the_leader_relays_through_a_third() {
     let group = Group::of_three().await;
     let leader = group.leader().await;
     let (half, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -68,7 +68,7 @@ async fn a_node_that_does_not_reach_the_leader_asks_through_the_third() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_leader_is_replaced_and_takes_nothing() {
+async fn isolated_leader_is_replaced_and_commits_nothing() {
     let mut group = Group::of_three_with(timings()).await;
     let old = group.leader().await;
     group.node(old).config.propose_timeout = Duration::from_secs(1);
@@ -120,7 +120,7 @@ async fn replace_the_leader(group: &Group, cut: Cut, n: u64) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_hears_nothing_is_muted_and_replaced() {
+async fn leader_that_hears_nothing_is_muted_and_replaced() {
     let group = Group::of_three_with(timings()).await;
     for n in 1..=5 {
         let took = replace_the_leader(&group, Cut::Answers, n).await;
@@ -131,7 +131,7 @@ async fn a_leader_that_hears_nothing_is_muted_and_replaced() {
 /// The leader gets responses to its `Hello` requests, but not to its append requests. Its leadership transfer requests are lost too. It
 /// must stop sending Raft messages for long enough that the other nodes elect a new leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_hears_only_hellos_is_replaced() {
+async fn leader_that_gets_only_hello_responses_is_replaced() {
     let group = Group::of_three_with(timings()).await;
     for n in 1..=3 {
         let took = replace_the_leader(&group, Cut::Appends, n).await;
@@ -142,7 +142,7 @@ async fn a_leader_that_hears_only_hellos_is_replaced() {
 /// A leader has lost its quorum and stopped acting as leader. Later only one follower is reachable, and that follower has a shorter log, so
 /// only the old leader can be elected. The old leader must lead again, even though the responses to its requests arrive late.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_muted_leader_with_the_longest_log_leads_again() {
+async fn muted_leader_with_the_longest_log_leads_again() {
     let mut group = Group::new(3, timings());
     for node in group.nodes.values_mut() {
         node.config.propose_timeout = Duration::from_secs(30);
@@ -170,7 +170,7 @@ async fn a_muted_leader_with_the_longest_log_leads_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_alone_for_long_leads_again() {
+async fn leader_that_was_alone_for_long_leads_again() {
     let mut group = Group::of_three_with(timings()).await;
     let leader = group.leader().await;
     // Write first, so that all of the leader's entries are committed before it is isolated.
@@ -194,7 +194,7 @@ async fn a_leader_that_was_alone_for_long_leads_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_handover_that_nobody_takes_is_an_error_and_no_end() {
+async fn failed_leadership_transfer_is_an_error_and_the_group_continues() {
     let group = Group::of_three_with(timings()).await;
     let leader = group.leader().await;
     group.isolate(leader, Some(Cut::Requests));
@@ -208,7 +208,7 @@ async fn a_handover_that_nobody_takes_is_an_error_and_no_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_of_a_group_that_is_stopped_waits_for_nobody() {
+async fn last_running_node_fails_its_handover_at_once() {
     let mut group = Group::of_three().await;
     let leader = group.leader().await;
     for id in (1..=3).filter(|id| *id != leader) {
@@ -224,7 +224,7 @@ async fn the_last_of_a_group_that_is_stopped_waits_for_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_away_beyond_the_log_gets_a_snapshot() {
+async fn node_behind_the_purged_log_gets_a_snapshot() {
     let few = Timings {
         snapshot_every: 20,
         ..patient()
@@ -265,7 +265,7 @@ async fn a_node_that_was_away_beyond_the_log_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_nodes_own_database_is_made_anew_when_it_is_gone() {
+async fn missing_local_database_is_recreated() {
     let mut group = Group::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.node(2).kill().await;
@@ -275,7 +275,7 @@ async fn a_nodes_own_database_is_made_anew_when_it_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_sync_causes_no_election() {
+async fn slow_sync_causes_no_election() {
     let mut group = Group::new(3, patient());
     // To block a node's next disk sync, the test puts a channel receiver into the node's slot. The sync waits until the test drops the
     // sender.

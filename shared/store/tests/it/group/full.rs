@@ -127,18 +127,18 @@ async fn the_leaders_disk(takes: u8) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_disk_is_full_gives_the_lead_away() {
+async fn leader_with_a_full_disk_transfers_leadership() {
     the_leaders_disk(FULL).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_disk_is_read_only_is_replaced() {
+async fn leader_whose_disk_is_read_only_is_replaced() {
     the_leaders_disk(READ_ONLY).await;
 }
 
 /// A follower with a full disk still votes, receives the leader's messages and responds to requests.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_whose_disk_is_full_stays_part_of_the_group() {
+async fn follower_whose_disk_is_full_stays_part_of_the_group() {
     let disks = Disks::new().await;
     let group = &disks.group;
     let leader = group.leader().await;

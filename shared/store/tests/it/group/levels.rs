@@ -58,7 +58,7 @@ async fn versions(store: &Store) -> (Vec<u8>, Vec<u8>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_follower_can_ask_for_the_levels_of_all() {
+async fn restarted_follower_can_ask_for_the_levels_of_all() {
     let mut group = of([OLD, OLD, OLD]).await;
     group.level().await;
     let follower = group.leader().await % 3 + 1;
@@ -73,7 +73,7 @@ async fn a_restarted_follower_can_ask_for_the_levels_of_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_level_waits_for_the_last_node_and_no_write_for_the_level() {
+async fn feature_level_waits_for_the_last_node_without_blocking_writes() {
     let mut group = of([NEW, NEW, OLD]).await;
     let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let writers: Vec<_> = [1, 2]
@@ -125,7 +125,7 @@ async fn the_level_waits_for_the_last_node_and_no_write_for_the_level() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_version_that_does_not_know_the_level_is_refused_by_its_folder_and_by_the_others() {
+async fn version_that_does_not_know_the_level_is_refused_by_its_folder_and_by_the_others() {
     let mut group = of([NEW, NEW, NEW]).await;
     for id in 1..=3 {
         group
@@ -164,7 +164,7 @@ async fn a_version_that_does_not_know_the_level_is_refused_by_its_folder_and_by_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_others_do_not_listen_to_a_version_that_does_not_know_the_level() {
+async fn node_below_the_groups_feature_level_cannot_join() {
     let mut group = Group::new(4, patient());
     for id in 1..=4 {
         group.node(id).config.levels = NEW;
@@ -231,7 +231,7 @@ async fn the_others_do_not_listen_to_a_version_that_does_not_know_the_level() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_refuses_no_write() {
+async fn rolling_restart_refuses_no_write() {
     let mut group = of([OLD, OLD, OLD]).await;
     for restarted in 1..=3 {
         let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -282,7 +282,7 @@ async fn a_rolling_restart_refuses_no_write() {
 /// Two of three nodes behave like an older version that has no append streams. The test restarts nodes to close the streams that are
 /// already open.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_asks_older_programs_call_by_call() {
+async fn leader_uses_unary_appends_for_older_nodes() {
     let mut group = Group::new(3, patient());
     let older = |store: &Store| StoreProbe(store).faults().knows_no_append_streams.store(true, Ordering::Release);
     for id in [1, 2] {

@@ -89,7 +89,7 @@ impl Group {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_joins_catches_up_votes_and_another_leaves() {
+async fn node_joins_catches_up_votes_and_another_leaves() {
     let (mut group, new) = Group::with_newcomer(3).await;
     for n in 0..50 {
         write(group.store(1 + n % 3), "a", n).await.unwrap();
@@ -141,7 +141,7 @@ async fn a_node_joins_catches_up_votes_and_another_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
+async fn join_token_admits_one_node_once_and_rejections_are_explained() {
     let (mut group, new) = Group::with_newcomer(3).await;
     write(group.store(1), "a", 1).await.unwrap();
     let refused = async |group: &mut Group, token: &str, words: &str| {
@@ -220,7 +220,7 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_step_takes_the_majority_away() {
+async fn membership_change_that_loses_quorum_is_rejected() {
     let (mut group, new) = Group::with_newcomer(3).await;
     write(group.store(1), "a", 1).await.unwrap();
     // The new node joins and is then killed. It must not be promoted to voter while it is down.
@@ -268,7 +268,7 @@ async fn no_step_takes_the_majority_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_node_is_replaced_in_one_step_and_learns_of_it() {
+async fn dead_node_is_replaced_in_one_step_and_learns_of_it() {
     let (mut group, new) = Group::with_newcomer(3).await;
     write(group.store(1), "a", 1).await.unwrap();
     let leader = group.leader().await;
@@ -291,7 +291,7 @@ async fn a_dead_node_is_replaced_in_one_step_and_learns_of_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_moves_to_another_address() {
+async fn member_moves_to_another_address() {
     let mut group = Group::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.node(3).kill().await;
@@ -337,7 +337,7 @@ async fn a_member_moves_to_another_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_lead_goes_where_it_is_wanted_and_a_leader_may_leave() {
+async fn leadership_can_be_transferred_and_the_leader_removed() {
     let mut group = Group::of_three().await;
     for to in [2, 3, 1, 3] {
         let done = group.change(1, MemberChange::Transfer { to: Some(to) }).await;
@@ -358,7 +358,7 @@ async fn the_lead_goes_where_it_is_wanted_and_a_leader_may_leave() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_was_away_while_the_others_changed_finds_them_again() {
+async fn node_offline_during_membership_changes_rejoins() {
     let (mut group, new) = Group::with_newcomer(3).await;
     write(group.store(1), "a", 1).await.unwrap();
     group.level().await;
@@ -435,7 +435,7 @@ async fn streams_to_a_node_that_leaves_are_cut() {
 /// When the store closes during a membership change, the caller must get an error that says so. The store must not keep retrying and then
 /// report that another node does not respond.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_closes_says_so_to_whoever_changes_the_members() {
+async fn membership_change_fails_with_a_store_error_at_shutdown() {
     let mut group = Group::of_three().await;
     let leader = group.leader().await;
     let dead = leader % 3 + 1;
@@ -451,7 +451,7 @@ async fn a_store_that_closes_says_so_to_whoever_changes_the_members() {
 /// The leader loses its data folder and tries to join again with its old token. The other members still redirect join requests to its node
 /// id. The node must ignore that redirect, or it would call itself and wrongly report that a second process uses its id.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_lost_its_folder_and_comes_with_its_old_token_is_told_what_is_wrong() {
+async fn wiped_leader_rejoining_with_its_old_token_gets_a_clear_error() {
     let (mut group, new) = Group::with_newcomer(3).await;
     group.join(1, new).await;
     group.promote(1, new, None).await.unwrap();

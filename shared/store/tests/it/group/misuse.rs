@@ -51,7 +51,7 @@ pub fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_of_another_cluster() {
+async fn certificate_of_another_cluster_is_rejected() {
     for ca in [Ca::new("test"), Ca::new("other")] {
         let mut group = Group::new(3, patient());
         group.node(3).config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(ca.tls(3))).1;
@@ -66,7 +66,7 @@ async fn a_certificate_of_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_of_another_node_or_none() {
+async fn wrong_or_missing_node_certificate_fails_startup() {
     let group = Group::new(3, patient());
     let mut config = group.nodes[&3].config.clone();
     let open = |config| Store::open(config, std::sync::Arc::new(ursa_store::disk::RealDisk), Box::leak(Box::default()));
@@ -85,7 +85,7 @@ async fn a_certificate_of_another_node_or_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_at_which_another_node_answers() {
+async fn member_address_that_reaches_another_node_is_reported() {
     let mut group = Group::new(3, patient());
     let address = group.nodes[&2].address.to_string();
     group.node(1).config.cluster.as_mut().unwrap().dial = BTreeMap::from([(3, address)]);
@@ -98,7 +98,7 @@ async fn an_address_at_which_another_node_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_another_history() {
+async fn node_with_another_history_id_is_rejected() {
     let mut group = Group::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.level().await;
@@ -138,7 +138,7 @@ async fn a_node_of_another_history() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_node_takes_no_part() {
+async fn wiped_node_cannot_rejoin_or_vote() {
     let mut group = Group::of_three().await;
     let leader = group.leader().await;
     let (wiped, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -173,7 +173,7 @@ async fn a_wiped_node_takes_no_part() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_nodes_with_one_id() {
+async fn second_node_with_the_same_id_is_rejected() {
     let group = Group::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     // Start a second process with the id of node 3, but with its own data folder.
@@ -212,7 +212,7 @@ async fn two_nodes_with_one_id() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_folder_of_a_newer_version_or_without_its_log() {
+async fn newer_data_folder_or_missing_log_fails_startup() {
     let mut group = Group::of_three().await;
     group.node(3).kill().await;
     let version = group.folder(3).join("VERSION");
@@ -234,7 +234,7 @@ async fn a_data_folder_of_a_newer_version_or_without_its_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_was_started_more_often_than_the_original() {
+async fn restored_folder_copy_is_rejected_however_often_it_starts() {
     let mut group = Group::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.level().await;
@@ -268,7 +268,7 @@ async fn a_backup_that_was_started_more_often_than_the_original() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_of_the_cluster_is_not_enough() {
+async fn non_member_with_a_cluster_certificate_is_rejected() {
     use axum::routing::post;
     use tower::Service;
 
@@ -321,7 +321,7 @@ async fn a_certificate_of_the_cluster_is_not_enough() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn founders_that_were_given_different_members() {
+async fn founders_with_different_member_lists_do_not_bootstrap() {
     let mut group = Group::new(3, patient());
     let right = group.nodes[&2].config.cluster.as_ref().unwrap().members.clone();
     let mut wrong = right.clone();
@@ -349,7 +349,7 @@ async fn founders_that_were_given_different_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_that_has_lost_who_the_others_are() {
+async fn missing_peers_file_fails_startup() {
     let mut group = Group::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.node(3).kill().await;

@@ -46,7 +46,7 @@ async fn writer(name: String, through: Arc<Mutex<Vec<Store>>>, acknowledged: Arc
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_over_many_deaths() {
+async fn acknowledged_writes_survive_repeated_node_kills() {
     let (seed, rounds, heartbeat) = (
         given("ROUNDS_SEED", 0x5eed),
         given("ROUNDS", ROUNDS),

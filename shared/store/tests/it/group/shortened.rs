@@ -64,7 +64,7 @@ async fn fill(group: &Group, leader: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_notices_by_itself_that_its_log_was_cut() {
+async fn node_detects_its_own_truncated_log() {
     let cuts: [fn(&Path); 2] = [cut_tail, cut_file];
     for cut in cuts {
         let (mut group, leader, cut_one, _) = with_follower().await;
@@ -94,7 +94,7 @@ async fn a_node_notices_by_itself_that_its_log_was_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_others_know_what_a_node_had_that_has_lost_its_note_too() {
+async fn peers_detect_a_truncated_log_if_the_confirmed_file_is_lost() {
     let cuts: [fn(&Path); 2] = [cut_tail, cut_file];
     for cut in cuts {
         let (mut group, leader, cut_one, other) = with_follower().await;
@@ -129,7 +129,7 @@ async fn the_others_know_what_a_node_had_that_has_lost_its_note_too() {
 
 /// A node with a truncated log must not vote, even if the leader that recorded its acknowledgements is down.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
+async fn node_with_a_truncated_log_does_not_elect_a_stale_node() {
     let (mut group, leader, cut_one, other) = with_follower().await;
     group.level().await;
     group.node(other).kill().await;
@@ -167,7 +167,7 @@ async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
 /// A follower returns with a truncated log, and only the leader's Raft core remembers which entries the follower had acknowledged. The core
 /// assumes that followers never lose entries, but it must not crash.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_does_not_stop_over_a_follower_that_was_cut() {
+async fn leader_survives_a_follower_with_a_truncated_log() {
     let (mut group, leader, cut_one, other) = with_follower().await;
     fill(&group, leader).await;
     group.level().await;
@@ -192,7 +192,7 @@ async fn a_leader_does_not_stop_over_a_follower_that_was_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_others_does_not_forget_silently_either() {
+async fn single_node_with_a_truncated_log_fails_startup() {
     let dir = tempfile::tempdir().unwrap();
     let open = || async {
         let tasks = ursa_runtime::Tasks::new();

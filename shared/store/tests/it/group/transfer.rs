@@ -86,7 +86,7 @@ fn size(group: &Group, id: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_that_is_cut_goes_on_where_it_stopped() {
+async fn interrupted_transfer_resumes_where_it_stopped() {
     let (mut group, leader, away, _) = with_one_far_behind().await;
     let whole = size(&group, leader);
     assert!(whole > 3 << 18, "{whole} bytes");
@@ -111,7 +111,7 @@ async fn a_transfer_that_is_cut_goes_on_where_it_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_receiver_that_does_not_read_on_holds_up_nobody_else() {
+async fn stalled_snapshot_receiver_blocks_no_other_node() {
     let (mut group, leader, away, other) = with_one_far_behind().await;
     stop(&group, leader, Some(SnapshotFault { at: 1, breaks: false }));
     group.node(away).start().await.unwrap();
@@ -137,7 +137,7 @@ async fn a_receiver_that_does_not_read_on_holds_up_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_snapshot_is_sent_from_its_start() {
+async fn different_snapshot_restarts_the_transfer() {
     let (mut group, leader, away, other) = with_one_far_behind().await;
     let whole = size(&group, leader);
     stop(

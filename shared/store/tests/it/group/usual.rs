@@ -45,7 +45,7 @@ async fn every_node_writes_and_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_keep_their_types_on_the_way_through_the_leader() {
+async fn forwarded_writes_keep_their_typed_results() {
     let group = Group::of_three().await;
     let leader = group.leader().await;
     let follower = leader % 3 + 1;
@@ -80,7 +80,7 @@ async fn answers_keep_their_types_on_the_way_through_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_majority_is_enough_to_begin_and_the_third_comes_later() {
+async fn majority_can_bootstrap_and_the_third_node_joins_later() {
     let mut group = Group::new(3, patient());
     for id in [1, 2] {
         group.node(id).start().await.unwrap();
@@ -93,7 +93,7 @@ async fn a_majority_is_enough_to_begin_and_the_third_comes_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_of_one_grows_into_three_and_keeps_what_it_has() {
+async fn group_of_one_grows_into_three_and_keeps_what_it_has() {
     let mut group = Group::new(3, patient());
     let cluster = group.node(1).config.cluster.take();
     group.node(1).start().await.unwrap();
@@ -125,7 +125,7 @@ async fn a_group_of_one_grows_into_three_and_keeps_what_it_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_alone_waits_and_says_so() {
+async fn lone_node_of_three_reports_no_leader() {
     let mut group = Group::new(3, timings());
     group.node(1).config.propose_timeout = Duration::from_millis(300);
     group.node(1).config.read_timeout = Duration::from_millis(300);
@@ -142,7 +142,7 @@ async fn one_alone_waits_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_hands_over_without_a_gap() {
+async fn leader_hands_over_without_a_gap() {
     let group = Group::of_three().await;
     for round in 0..5 {
         let before = group.leader().await;
@@ -165,7 +165,7 @@ async fn a_leader_hands_over_without_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_nodes_lose_two() {
+async fn group_of_five_survives_the_loss_of_two() {
     let mut group = Group::new(5, patient());
     group.start_all().await;
     let first = group.leader().await;
@@ -209,7 +209,7 @@ async fn certificates_are_renewed_in_place() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_away_until_its_certificate_ended_is_let_in_with_a_new_one() {
+async fn node_with_an_expired_certificate_rejoins_with_a_new_one() {
     let mut group = Group::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.node(3).kill().await;
@@ -229,7 +229,7 @@ async fn a_node_that_was_away_until_its_certificate_ended_is_let_in_with_a_new_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_written_before_the_history_has_its_name() {
+async fn history_init_is_the_first_committed_command() {
     for _ in 0..3 {
         let mut group = Group::new(3, patient());
         group.start_all().await;

@@ -7,7 +7,7 @@ use crate::support::nodes::Group;
 use crate::support::{value, write};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_wakes_only_for_its_kinds_and_always_has_the_newest_view() {
+async fn watch_wakes_only_for_its_kinds_and_always_has_the_newest_view() {
     let mut group = Group::of_three().await;
     let id = group.leader().await % 3 + 1;
     let store = group.store(id).clone();
@@ -24,7 +24,7 @@ async fn a_watch_wakes_only_for_its_kinds_and_always_has_the_newest_view() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_frees_compacted_history() {
+async fn new_leader_frees_compacted_history() {
     let mut group = Group::of_three().await;
     let first = group.leader().await;
     write(group.store(first), "n", 1).await.unwrap();

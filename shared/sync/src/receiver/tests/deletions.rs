@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn a_first_set_of_an_unknown_peer_removes_nothing_by_itself() {
+fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
     let memory = Memory::new(Role::Zone, 1);
     memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
     for i in 0..10 {
@@ -57,7 +57,7 @@ fn a_first_set_of_an_unknown_peer_removes_nothing_by_itself() {
 }
 
 #[test]
-fn a_held_removal_ends_when_the_resource_returns_or_is_removed_by_name() {
+fn pending_deletion_ends_on_return_or_explicit_removal() {
     let memory = Memory::new(Role::Zone, 1);
     for name in ["a", "b"] {
         memory.put_with(
@@ -92,7 +92,7 @@ fn grace_over(receiver: &mut Receiver, memory: &Memory) -> Vec<Action> {
 }
 
 #[test]
-fn only_what_was_held_for_its_grace_goes_and_only_the_kind_that_was_confirmed() {
+fn only_expired_or_confirmed_pending_deletions_are_applied() {
     let memory = Memory::new(Role::Zone, 1);
     stored_addresses(&memory, 0..10);
     memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
@@ -143,7 +143,7 @@ fn after_first_sets(memory: &Memory, sets: Vec<(&str, Vec<Resource>)>) -> Receiv
 }
 
 #[test]
-fn a_few_missing_ones_are_removed_after_the_grace_unless_they_return() {
+fn few_missing_resources_are_deleted_after_the_grace_period() {
     let memory = Memory::new(Role::Zone, 1);
     stored_addresses(&memory, 0..10);
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(2..10))]);
@@ -160,7 +160,7 @@ fn a_few_missing_ones_are_removed_after_the_grace_unless_they_return() {
 }
 
 #[test]
-fn roots_and_many_wait_for_the_operator() {
+fn missing_meshes_and_mass_deletions_wait_for_the_operator() {
     let memory = Memory::new(Role::Zone, 1);
     stored_addresses(&memory, 0..10);
     memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
@@ -181,7 +181,7 @@ fn roots_and_many_wait_for_the_operator() {
 }
 
 #[test]
-fn a_stock_global_with_the_cluster_id_we_know_needs_no_operator() {
+fn kuma_global_with_a_known_cluster_id_needs_no_confirmation() {
     for (before, now, removes) in [(Some("one"), "one", true), (Some("one"), "two", false), (None, "one", false)] {
         let memory = Memory::new(Role::Zone, 1);
         memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
@@ -200,7 +200,7 @@ fn a_stock_global_with_the_cluster_id_we_know_needs_no_operator() {
 }
 
 #[test]
-fn what_is_held_is_not_removed_while_its_return_is_on_its_way() {
+fn pending_deletion_waits_while_the_resource_is_being_resent() {
     let memory = Memory::new(Role::Zone, 1);
     stored_addresses(&memory, 0..10);
     let other = GlobalRevision {
@@ -249,7 +249,7 @@ fn next_marker(receiver: &mut Receiver, memory: &Memory, revision: u64) -> Batch
 }
 
 #[test]
-fn what_is_held_stays_held_over_streams() {
+fn pending_deletions_survive_reconnects() {
     let before = |history, revision| {
         let memory = Memory::new(Role::Zone, 1);
         stored_addresses(&memory, 0..10);
@@ -308,7 +308,7 @@ fn what_is_held_stays_held_over_streams() {
 }
 
 #[test]
-fn a_few_that_are_held_over_streams_go_after_the_grace() {
+fn few_pending_deletions_expire_across_reconnects() {
     let memory = Memory::new(Role::Zone, 1);
     stored_addresses(&memory, 0..10);
     for revision in [5, 6] {
@@ -326,7 +326,7 @@ fn a_few_that_are_held_over_streams_go_after_the_grace() {
 }
 
 #[test]
-fn the_global_remembers_a_zones_history_only_when_nothing_is_held() {
+fn global_records_a_zones_history_only_without_pending_deletions() {
     let memory = Memory::new(Role::Global, 1);
     for name in ["a", "b"] {
         let labels = labels_of(&[(ORIGIN, "zone"), (ZONE, "east")]);
@@ -375,7 +375,7 @@ mod properties {
         /// The peer's initial sync lacks some stored resources, and random events follow. Nothing is deleted before the grace period ends
         /// or the operator confirms. A resource that the peer sends again is never deleted.
         #[test]
-        fn nothing_goes_early_and_nothing_that_returned_goes(lacking in 1..11_usize, steps in proptest::collection::vec(prop_oneof![
+        fn nothing_is_deleted_early_or_after_it_was_resent(lacking in 1..11_usize, steps in proptest::collection::vec(prop_oneof![
             3 => (0..10_usize).prop_map(Step::Put),
             1 => (0..10_usize).prop_map(Step::Remove),
             1 => Just(Step::Grace),
@@ -426,7 +426,7 @@ mod properties {
 /// A global that was restored from a backup, or recovered from one node, keeps its cluster id but lacks the newer resources. The end of the
 /// grace period must not delete these resources in the zone.
 #[test]
-fn time_removes_nothing_for_a_global_with_another_history_however_little_it_lacks() {
+fn grace_period_deletes_nothing_if_the_global_has_another_history() {
     let memory = Memory::new(Role::Zone, 1);
     stored_addresses(&memory, 0..10);
     let id = key(Kind::Config, "", "kuma-cluster-id");

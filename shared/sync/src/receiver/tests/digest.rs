@@ -69,7 +69,7 @@ fn synced(memory: &Memory) -> Receiver {
 }
 
 #[test]
-fn what_differs_is_asked_for_again_once_and_repaired() {
+fn digest_mismatch_triggers_one_resync() {
     let memory = Memory::new(Role::Zone, 1);
     let mut receiver = synced(&memory);
     memory.delete(Kind::MeshZoneAddress, "default", "a");
@@ -120,7 +120,7 @@ fn what_differs_is_asked_for_again_once_and_repaired() {
 }
 
 #[test]
-fn sums_of_kinds_with_refusals_or_holds_mean_nothing() {
+fn digests_are_ignored_for_kinds_with_rejections_or_pending_deletions() {
     let memory = Memory::new(Role::Zone, 1);
     let mut refusing = synced(&memory);
     let bad = resource(
@@ -154,7 +154,7 @@ fn sums_of_kinds_with_refusals_or_holds_mean_nothing() {
 }
 
 #[test]
-fn a_resumed_stream_takes_changes_for_changes() {
+fn resumed_stream_treats_responses_as_deltas() {
     let memory = Memory::new(Role::Zone, 1);
     synced(&memory);
     let resumed = crate::revision::format(at(5));
@@ -174,7 +174,7 @@ fn a_resumed_stream_takes_changes_for_changes() {
 }
 
 #[test]
-fn controls_where_they_cannot_be_end_the_stream() {
+fn unexpected_control_messages_close_the_stream() {
     let memory = Memory::new(Role::Zone, 1);
     let resumed = crate::revision::format(at(5));
     let cases = [

@@ -64,7 +64,7 @@ fn garbage_ends_the_stream_and_keeps_nothing() {
 }
 
 #[test]
-fn a_name_that_cannot_be_stored_is_refused_alone() {
+fn name_that_cannot_be_stored_is_refused_alone() {
     let memory = Memory::new(Role::Zone, 1);
     let mut receiver = receiver(Site::Zone, false, None);
     let big = "x".repeat(70_000);
@@ -86,7 +86,7 @@ fn a_name_that_cannot_be_stored_is_refused_alone() {
 }
 
 #[test]
-fn a_peer_that_never_sends_a_marker_is_sent_away() {
+fn peer_that_never_sends_a_marker_is_disconnected() {
     let memory = Memory::new(Role::Zone, 1);
     let mut receiver = receiver(Site::Zone, true, None);
     let size = |receiver: &Receiver| receiver.open.bytes;

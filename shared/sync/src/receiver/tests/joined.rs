@@ -27,7 +27,7 @@ fn alone() -> Memory {
 }
 
 #[test]
-fn what_the_global_has_counts_and_the_secrets_of_the_zone_are_kept() {
+fn joining_zone_adopts_global_resources_and_keeps_its_secrets() {
     let memory = alone();
     let mut receiver = receiver(Site::Zone, false, None);
     let config = resource(Kind::Config, CLUSTER_ID, &[(ORIGIN, "global")], json!({"config": "of-global"}));
@@ -63,7 +63,7 @@ fn what_the_global_has_counts_and_the_secrets_of_the_zone_are_kept() {
 }
 
 #[test]
-fn names_that_tell_the_zone_are_not_given_up() {
+fn global_cannot_overwrite_a_zone_owned_resource() {
     let memory = alone();
     let own = json!({"address": "127.0.0.1", "port": 1});
     memory.put(WriteSite::Zone("east"), Kind::MeshZoneAddress, "default", "a", own.clone());

@@ -22,7 +22,7 @@ fn send(receiver: &mut Receiver, memory: &Memory, row: &Value, version: &str) ->
 }
 
 #[test]
-fn a_bad_version_does_not_replace_a_good_one() {
+fn bad_version_does_not_replace_a_good_one() {
     let table: Vec<Value> = serde_json::from_str(include_str!("../../../../backend/src/validation/bad_documents.json")).unwrap();
     for row in table {
         let (why, class) = (&row["why"], row["class"].as_str().unwrap());

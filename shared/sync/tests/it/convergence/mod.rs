@@ -99,7 +99,7 @@ fn play(way: Way, progress: bool, script: &[Step]) {
 }
 
 #[test]
-fn a_stream_goes_on_where_the_last_one_ended() {
+fn reconnected_stream_resumes_from_the_last_revision() {
     let mut link = Link::new(Way::Down, true);
     for n in [0, 1, 5, 7, 8] {
         link.step(&Step::Put(n, 0));
@@ -139,7 +139,7 @@ fn a_stream_goes_on_where_the_last_one_ended() {
 }
 
 #[test]
-fn a_heartbeat_finds_and_repairs_what_differs() {
+fn heartbeat_finds_and_repairs_what_differs() {
     for way in [Way::Down, Way::Up] {
         for gone in [true, false] {
             let mut link = Link::new(way, true);
@@ -167,22 +167,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_zone_of_ours_converges(script in script()) {
+    fn ursa_zone_converges(script in script()) {
         play(Way::Down, true, &script);
     }
 
     #[test]
-    fn a_stock_zone_converges(script in script()) {
+    fn kuma_zone_converges(script in script()) {
         play(Way::Down, false, &script);
     }
 
     #[test]
-    fn our_global_converges(script in script()) {
+    fn ursa_global_converges(script in script()) {
         play(Way::Up, true, &script);
     }
 
     #[test]
-    fn a_stock_global_converges(script in script()) {
+    fn kuma_global_converges(script in script()) {
         play(Way::Up, false, &script);
     }
 }

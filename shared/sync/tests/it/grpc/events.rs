@@ -30,7 +30,7 @@ fn report(message: &str) -> Vec<EventReport> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_tells_as_whom_its_token_says_and_waits_for_a_session() {
+async fn zone_events_are_attributed_by_token_and_wait_for_a_session() {
     let global = Global::start().await;
     let west = Zone::start(&global, "west", 0xa1);
     west.connected().await;
@@ -59,7 +59,7 @@ async fn a_zone_tells_as_whom_its_token_says_and_waits_for_a_session() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_global_records_that_it_refuses_a_resource_of_a_zone() {
+async fn global_emits_an_event_when_it_rejects_a_zone_resource() {
     let (global, kept) = (Global::start().await, Arc::new(Kept::default()));
     global.server.keep_events(kept.clone());
     let west = Zone::start(&global, "west", 0xa1);

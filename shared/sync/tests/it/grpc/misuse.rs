@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_not_the_zone_is_told_so() {
+async fn wrong_zone_token_is_rejected_with_a_reason() {
     let global = Global::start().await;
     let before = global.everything();
     let (own, other) = (global.token("east"), global.token("west"));
@@ -77,7 +77,7 @@ async fn who_is_not_the_zone_is_told_so() {
 
 /// The zone's error message must name the wrong setting, because the gRPC and TLS errors alone do not show which setting is wrong.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_names_the_setting_that_leads_to_another_server() {
+async fn wrong_server_error_names_the_zone_setting() {
     let global = Global::start().await;
     let told = async |addresses: &Global, address: String, wanted: &str| {
         let token = Token::Text(global.token("east").into());

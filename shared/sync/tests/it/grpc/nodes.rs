@@ -48,7 +48,7 @@ impl Nodes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_goes_to_the_next_node_and_stays_there() {
+async fn zone_goes_to_the_next_node_and_stays_there() {
     let nodes = Nodes::start().await;
     let zone = Zone::across(Memory::new(Role::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
@@ -80,7 +80,7 @@ async fn a_zone_goes_to_the_next_node_and_stays_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_down_then_one_returns() {
+async fn zone_catches_up_when_one_node_returns_after_a_total_outage() {
     let mut nodes = Nodes::start().await;
     let zone = Zone::across(Memory::new(Role::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
@@ -101,7 +101,7 @@ async fn all_nodes_down_then_one_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_quorum_takes_no_streams_and_ends_its_own() {
+async fn node_without_quorum_rejects_new_streams_and_closes_its_own() {
     let nodes = Nodes::start().await;
     let zone = Zone::across(Memory::new(Role::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
@@ -143,7 +143,7 @@ async fn a_node_without_quorum_takes_no_streams_and_ends_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_or_silent_node_is_noticed_within_seconds() {
+async fn dead_or_silent_node_is_noticed_within_seconds() {
     let nodes = Nodes::start().await;
     let (first, second) = (&nodes.all[0], &nodes.all[1]);
     for mode in [Mode::Cut, Mode::Silent] {
@@ -175,7 +175,7 @@ async fn a_dead_or_silent_node_is_noticed_within_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_streams_at_two_nodes_the_newest_wins() {
+async fn newest_of_two_streams_at_two_nodes_wins() {
     let nodes = Nodes::start().await;
     let (n1, n2) = (&nodes.all[0], &nodes.all[1]);
     let (_tx, mut old) = open_up(n1, "east", &[("ursa-instance-id", "a"), ("ursa-session", "1")]).await;
@@ -208,7 +208,7 @@ async fn of_two_streams_at_two_nodes_the_newest_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_cut_off_node_had_on_its_way_does_not_land_late() {
+async fn late_write_of_a_partitioned_node_is_discarded() {
     // Two nodes over one store that do not receive each other's claims.
     let n1 = Global::start().await;
     let n2 = n1.another("global-2").await;
@@ -242,7 +242,7 @@ async fn what_a_cut_off_node_had_on_its_way_does_not_land_late() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_without_leader_drops_no_stream() {
+async fn store_without_leader_drops_no_stream() {
     let nodes = Nodes::start().await;
     let zone = Zone::across(Memory::new(Role::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;

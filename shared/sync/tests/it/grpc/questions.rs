@@ -46,7 +46,7 @@ const STATS: Question = Question::Stats {
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_answers_each_question_or_says_why_not() {
+async fn zone_answers_admin_queries_or_gives_a_reason() {
     let global = Global::start().await;
     assert_eq!(ask(&global, "west", "web", STATS).await, None, "it is not connected");
     let west = Zone::start(&global, "west", 0xa1);
@@ -69,7 +69,7 @@ async fn a_zone_answers_each_question_or_says_why_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stock_zone_answers_what_kuma_knows() {
+async fn kuma_zone_answers_only_the_queries_kuma_supports() {
     let global = Global::start().await;
     let token = global.token("stock");
     let pairs = [("client-id", "stock"), ("authorization", token.as_str())];
@@ -123,7 +123,7 @@ async fn a_stock_zone_answers_what_kuma_knows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_still_answers_after_another_of_its_processes_has_come_and_gone() {
+async fn zone_still_answers_after_another_of_its_processes_has_come_and_gone() {
     let global = Global::start().await;
     let west = Zone::start(&global, "west", 0xa1);
     west.connected().await;

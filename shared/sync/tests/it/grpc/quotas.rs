@@ -20,7 +20,7 @@ impl Quotas for Leader {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_takes_as_whom_its_token_says() {
+async fn quota_requests_are_attributed_by_the_zone_token() {
     let global = Global::start().await;
     let west = Zone::start(&global, "west", 0xa1);
     west.connected().await;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_outlives_its_global_and_catches_up() {
+async fn zone_survives_an_outage_of_the_global_and_catches_up() {
     let global = Global::start().await;
     let zone = Zone::start(&global, "east", 0xe);
     global
@@ -60,7 +60,7 @@ async fn a_zone_outlives_its_global_and_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_that_returns_gets_what_changed_and_no_first_sets() {
+async fn returning_zone_gets_only_changes_and_no_full_sync() {
     let global = Global::start().await;
     for n in 0..50 {
         global.memory.put(Site::Global, Kind::Mesh, "", &format!("m{n}"), json!({}));
@@ -96,7 +96,7 @@ async fn a_zone_that_returns_gets_what_changed_and_no_first_sets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_starts_without_any_global_and_keeps_everything() {
+async fn zone_starts_without_any_global_and_keeps_everything() {
     let global = Global::start().await;
     let zone = Zone::start(&global, "east", 0xe);
     global

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stock_zone_is_served_as_kuma_would() {
+async fn kuma_zone_is_served_like_a_kuma_global_would() {
     let global = Global::start().await;
     let token = global.token("stock");
     let pairs = [
@@ -118,7 +118,7 @@ async fn a_stock_zone_is_served_as_kuma_would() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_of_kuma_2_gets_its_first_mesh_only_after_a_confirmation() {
+async fn zone_of_kuma_2_gets_its_first_mesh_only_after_a_confirmation() {
     let global = Global::start().await;
     let token = global.token("old");
     let pairs = [("client-id", "old"), ("authorization", token.as_str())];

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_travels_in_both_directions() {
+async fn changes_sync_in_both_directions() {
     let global = Global::start().await;
     let (east, west) = (Zone::start(&global, "east", 0xe), Zone::start(&global, "west", 0xf));
     for zone in [&east, &west] {
@@ -154,7 +154,7 @@ async fn changes_during_a_slow_store_arrive_as_one_changeset() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_first_set_larger_than_a_message_arrives_whole() {
+async fn initial_sync_larger_than_one_message_arrives_complete() {
     let global = Global::start().await;
     let half_a_mib = "QUFB".repeat(128 * 1024);
     for n in 0..24 {

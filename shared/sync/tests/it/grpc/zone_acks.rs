@@ -23,7 +23,7 @@ async fn until(zone: &Zone, own: GlobalRevision, limit: Duration, wanted: impl F
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_learns_when_the_others_have_what_it_withdrew() {
+async fn zone_learns_when_other_zones_have_stored_its_deletion() {
     let global = Global::start().await;
     let west = Zone::start(&global, "west", 0xa1);
     let (east, south) = (Zone::start(&global, "east", 0xa2), Zone::start(&global, "south", 0xa3));
@@ -69,7 +69,7 @@ async fn a_zone_learns_when_the_others_have_what_it_withdrew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_the_global_nothing_is_known_until_it_is_back() {
+async fn other_zones_progress_is_unknown_while_the_global_is_down() {
     let global = Global::start().await;
     let (west, east) = (Zone::start(&global, "west", 0xa1), Zone::start(&global, "east", 0xa2));
     for zone in [&west, &east] {
@@ -90,7 +90,7 @@ async fn without_the_global_nothing_is_known_until_it_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_zone_is_answered_and_garbage_is_no_question() {
+async fn ack_queries_need_a_zone_token_and_a_valid_request() {
     let global = Global::start().await;
     let west = Zone::start(&global, "west", 0xa1);
     west.connected().await;

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_is_a_value_or_a_text() {
+    fn log_body_converts_to_an_otlp_value_or_falls_back_to_text() {
         let list =
             json!({"kvlistValue": {"values": [{"key": "a", "value": {"intValue": "5"}}, {"key": "b", "value": {"boolValue": true}}]}});
         let Some(any_value::Value::KvlistValue(read)) = any_value(&list).value else {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_changed_and_keys_are_not() {
+    fn body_substitution_changes_values_but_not_keys() {
         let mut body = json!({"kvlistValue": {"values": [{"key": "a", "value": {"stringValue": "b"}}]}});
         each_text(&mut body, &|text| format!("{text}!"));
         assert_eq!(

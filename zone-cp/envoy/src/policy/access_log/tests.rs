@@ -33,7 +33,7 @@ fn to_backend(policies: &Policies) -> Vec<(String, String)> {
 }
 
 #[test]
-fn each_rule_about_an_inbound_writes_on_its_own() {
+fn each_matching_inbound_rule_gets_its_own_log() {
     let caller = json!([{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}, "sni": {"type": "Exact", "value": "c"}}]);
     let rules =
         json!([{"default": file("%KUMA_DESTINATION_SERVICE% 100%")}, {"matches": caller, "default": file("%KUMA_TRAFFIC_DIRECTION%")}]);
@@ -48,7 +48,7 @@ fn each_rule_about_an_inbound_writes_on_its_own() {
 }
 
 #[test]
-fn an_ingress_writes_what_is_about_the_sni() {
+fn ingress_chain_gets_the_logs_that_match_its_sni() {
     let about = |sni: &str| json!([{"sni": {"type": "Exact", "value": sni}}]);
     let caller = json!([{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}}]);
     let rules = json!([{"matches": about("a"), "default": file("a")}, {"matches": about("b"), "default": file("b")},
@@ -59,7 +59,7 @@ fn an_ingress_writes_what_is_about_the_sni() {
 }
 
 #[test]
-fn a_route_has_a_log_of_its_own_and_others_have_that_of_the_destination() {
+fn route_log_overrides_the_destination_log() {
     let backend = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend"}});
     let route = |path: &str| json!({"to": [{"targetRef": backend, "rules": [{"matches": [{"path": {"type": "Exact", "value": path}}], "default": {}}]}]});
     let mut all = policies(Kind::MeshHTTPRoute, [("r", route("/r")), ("s", route("/s"))]);

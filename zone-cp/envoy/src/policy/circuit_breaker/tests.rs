@@ -12,7 +12,7 @@ fn conf(v: Value) -> CircuitBreakerConf {
 }
 
 #[test]
-fn absent_parts_stay_envoy_s() {
+fn absent_fields_keep_envoys_defaults() {
     assert_eq!(conf(json!({})), CircuitBreakerConf::default());
     assert_eq!(conf(json!({"connectionLimits": {"maxRetries": 3}})).limits.max_retries, Some(3));
     let disabled = json!({"outlierDetection": {"disabled": true, "detectors": {"totalFailures": {"consecutive": 1}}}});
@@ -20,7 +20,7 @@ fn absent_parts_stay_envoy_s() {
 }
 
 #[test]
-fn detectors_without_a_number_are_off() {
+fn detectors_without_a_threshold_are_disabled() {
     let got =
         conf(json!({"outlierDetection": {"interval": "5s", "detectors": {"totalFailures": {}, "gatewayFailures": {"consecutive": 2}}}}));
     let want = Outliers {
@@ -32,7 +32,7 @@ fn detectors_without_a_number_are_off() {
 }
 
 #[test]
-fn everything() {
+fn every_outlier_detection_field_is_translated() {
     let got = conf(json!({"outlierDetection": {
         "disabled": false, "baseEjectionTime": "30s", "maxEjectionPercent": 20, "splitExternalAndLocalErrors": true, "healthyPanicThreshold": "62.9",
         "detectors": {

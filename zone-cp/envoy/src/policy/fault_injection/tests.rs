@@ -30,7 +30,7 @@ fn faults(policies: &Policies) -> Vec<(bool, Value)> {
 }
 
 #[test]
-fn a_policy_changes_routes_and_never_the_listener() {
+fn policy_changes_routes_and_never_the_listener() {
     let (without, with) = (Policies::default(), of(json!([{"default": {"http": [abort(503)]}}])));
     let chain = |policies: &Policies| made::inbound(policies, Some(HttpProtocol::Http1)).chain;
     assert_eq!(chain(&without), chain(&with));
@@ -58,7 +58,7 @@ fn each_fault_of_a_list_has_a_filter_and_one_that_does_nothing_has_none() {
 }
 
 #[test]
-fn a_rule_can_spare_a_caller() {
+fn rule_can_exempt_a_caller_from_faults() {
     let caller = json!([{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}}]);
     let found = faults(&of(
         json!([{"default": {"http": [abort(503)]}}, {"matches": caller, "default": {"http": []}}]),

@@ -27,7 +27,7 @@ fn terms(policies: &Policies) -> Vec<Option<Terms>> {
 }
 
 #[test]
-fn a_policy_changes_routes_and_never_the_listener() {
+fn policy_changes_routes_and_never_the_listener() {
     let (without, with) = (
         Policies::default(),
         policies(Kind::MeshGlobalRateLimit, [("a", policy(json!([{"default": rate(5)}])))]),
@@ -41,7 +41,7 @@ fn a_policy_changes_routes_and_never_the_listener() {
 }
 
 #[test]
-fn the_count_belongs_to_the_rule_that_sets_the_rate_and_to_the_caller_it_names() {
+fn quota_is_keyed_by_the_rate_setting_rule_and_its_caller() {
     let caller = json!([{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}}]);
     let shadow = json!({"mode": "Shadow", "http": {"onRateLimit": {"headers": {"set": [{"name": "x-a", "value": "1"}]}}}});
     let both = policies(
@@ -65,7 +65,7 @@ fn the_count_belongs_to_the_rule_that_sets_the_rate_and_to_the_caller_it_names()
 }
 
 #[test]
-fn where_it_is_switched_off_nobody_is_asked() {
+fn disabled_limit_requests_no_quota() {
     let off = json!({"http": {"disabled": true}});
     let policies = policies(
         Kind::MeshGlobalRateLimit,

@@ -12,7 +12,7 @@ fn conf(conf: Value) -> Conf {
 }
 
 #[test]
-fn a_port_is_asked_in_its_protocol() {
+fn health_check_uses_the_protocol_of_the_port() {
     let all = conf(json!({"tcp": {}, "http": {}, "grpc": {"serviceName": "a"}}));
     let tcp = Probe::Tcp {
         send: None,
@@ -29,7 +29,7 @@ fn a_port_is_asked_in_its_protocol() {
 }
 
 #[test]
-fn bytes_are_written_as_envoy_reads_them() {
+fn tcp_payloads_are_hex_encoded_for_envoy() {
     let tcp = conf(json!({"tcp": {"send": "Zm9v", "receive": ["", "YmFy", "not base64"]}}));
     let want = Probe::Tcp {
         send: Some("666f6f".into()),
@@ -39,7 +39,7 @@ fn bytes_are_written_as_envoy_reads_them() {
 }
 
 #[test]
-fn only_the_clusters_that_a_policy_is_about_have_checks() {
+fn only_clusters_selected_by_a_policy_have_health_checks() {
     let checks = |spec: Value| made::outbound(&policies(Kind::MeshHealthCheck, [("h", spec)]), None).0;
     let to = |name: &str| {
         let target = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}});

@@ -19,7 +19,7 @@ fn made(conf: Value, route: Option<Value>) -> (Cluster, Forward) {
 }
 
 #[test]
-fn the_type_decides_which_settings_count() {
+fn only_settings_of_the_chosen_balancer_type_apply() {
     let of = |conf: Value| made(json!({"loadBalancer": conf}), None).0.balancer.unwrap();
     assert_eq!(of(json!({"type": "Random", "maglev": {"tableSize": 7}})), Balancer::Random);
     assert_eq!(
@@ -40,7 +40,7 @@ fn the_type_decides_which_settings_count() {
 }
 
 #[test]
-fn hashes_are_in_routes_and_a_route_may_have_others() {
+fn hash_policies_are_set_on_routes_and_overridable_per_route() {
     let header =
         |name: &str| json!([{"type": "Header", "header": {"name": name}, "terminal": true}, {"type": "Connection", "connection": {}}]);
     let hashed = |name: &str| HashPolicy {

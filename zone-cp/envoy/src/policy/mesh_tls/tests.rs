@@ -19,7 +19,7 @@ fn of(target: &str, conf: Value) -> Policies {
 }
 
 #[test]
-fn only_a_permissive_inbound_is_open() {
+fn only_a_permissive_inbound_accepts_plain_text() {
     let is_open = |policies: &Policies| made::inbound(policies, Some(HttpProtocol::Http1)).is_open;
     assert!(!is_open(&Policies::default()));
     assert!(!is_open(&of("Dataplane", json!({"mode": "Strict"}))));
@@ -27,7 +27,7 @@ fn only_a_permissive_inbound_is_open() {
 }
 
 #[test]
-fn versions_are_1_3_until_a_policy_says_otherwise() {
+fn tls_version_defaults_to_1_3_unless_a_policy_overrides_it() {
     let terms = |policies: &Policies| TlsTerms::of(&matched(policies), policies);
     assert!(terms(&Policies::default()).is_default());
     use TlsVersion::{V12, V13};
@@ -45,7 +45,7 @@ fn versions_are_1_3_until_a_policy_says_otherwise() {
 }
 
 #[test]
-fn who_only_calls_takes_what_the_others_say() {
+fn proxy_without_inbounds_takes_tls_versions_from_mesh_policies() {
     let (without, with) = (Policies::default(), of("Mesh", json!({"tlsVersion": {"max": "TLS12"}})));
     let gateway = ursa_policy::Matched {
         inbound: Default::default(),

@@ -22,7 +22,7 @@ fn hosts(ways: &Ways, chain: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn everything_gets_through_if_no_policy_says_otherwise() {
+fn passthrough_default_depends_on_whether_the_mesh_is_closed() {
     let nothing = super::super::testing::matched(&ursa_policy::Policies::default());
     assert_eq!((of(&nothing, false).mode(), of(&nothing, true).mode()), (Mode::All, Mode::None));
     let empty = super::super::testing::policies(Kind::MeshPassthrough, [("p", json!({"default": {}}))]);
@@ -30,7 +30,7 @@ fn everything_gets_through_if_no_policy_says_otherwise() {
 }
 
 #[test]
-fn each_address_family_has_its_own_matches_and_both_have_the_names() {
+fn ip_matches_are_per_address_family_and_domains_in_both() {
     let matches = json!([
         {"type": "IP", "value": "192.0.2.1", "port": 25},
         {"type": "CIDR", "value": "2001:db8::/32"},
@@ -46,7 +46,7 @@ fn each_address_family_has_its_own_matches_and_both_have_the_names() {
 }
 
 #[test]
-fn a_port_knows_the_hosts_that_are_allowed_at_every_port_too() {
+fn port_chain_includes_hosts_allowed_on_all_ports() {
     let ways = ways(
         json!([
             {"type": "Domain", "value": "a.example", "protocol": "http"},
@@ -87,7 +87,7 @@ fn a_port_knows_the_hosts_that_are_allowed_at_every_port_too() {
 }
 
 #[test]
-fn what_two_policies_say_is_there_once() {
+fn duplicate_matches_of_two_policies_give_one_chain() {
     let one = json!({"type": "Domain", "value": "a.example", "port": 80, "protocol": "http"});
     let plain = json!({"type": "IP", "value": "192.0.2.1"});
     let ways = ways(json!([one, plain, one, plain]), false);

@@ -29,12 +29,12 @@ fn shown(list: &[Permission]) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn without_policy_there_are_no_lists_so_all_are_denied() {
+fn missing_policy_gives_empty_lists_that_deny_all() {
     assert_eq!(of(&Policies::default()), Permissions::default());
 }
 
 #[test]
-fn lists_keep_the_order_and_the_policy() {
+fn allow_and_deny_lists_keep_order_and_source_policy() {
     let section =
         json!({"targetRef": {"kind": "Dataplane", "sectionName": "http"}, "rules": [{"default": {"deny": [id("c")], "allow": []}}]});
     let b = json!({"rules": [{"default": {"allow": [id("a"), id("b")], "allowWithShadowDeny": [id("s")]}},
@@ -54,7 +54,7 @@ fn lists_keep_the_order_and_the_policy() {
 }
 
 #[test]
-fn an_sni_is_noticed() {
+fn sni_match_in_any_list_sets_needs_sni() {
     let with = |list: &str, caller: Value| {
         let rule = json!({"default": {list: [caller]}});
         of(&policies(Kind::MeshTrafficPermission, [("a", json!({"rules": [rule]}))])).needs_sni()

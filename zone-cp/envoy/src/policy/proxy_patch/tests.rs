@@ -87,7 +87,7 @@ fn http_filters(resources: &ByType) -> Vec<String> {
 }
 
 #[test]
-fn everything_that_is_named_changes_and_nothing_else() {
+fn patch_changes_only_the_matched_resources() {
     let lua = "name: a\ntypedConfig: {'@type': type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer, maxRequestBytes: 5}";
     let router = json!({"name": "envoy.filters.http.router", "origin": "inbound", "listenerTags": {"a": "*"}});
     let manager = "typedConfig: {'@type': type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager, \
@@ -121,7 +121,7 @@ fn everything_that_is_named_changes_and_nothing_else() {
 }
 
 #[test]
-fn a_modification_that_cannot_be_applied_is_told_and_changes_nothing() {
+fn inapplicable_modification_is_reported_and_changes_nothing() {
     let filter = "typedConfig: {'@type': type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer}";
     let router = json!({"name": "envoy.filters.http.router"});
     let plan = plan(json!([
@@ -137,7 +137,7 @@ fn a_modification_that_cannot_be_applied_is_told_and_changes_nothing() {
 }
 
 #[test]
-fn in_place_of_a_refused_resource_comes_one_without_one_of_the_modifications_and_then_what_there_was() {
+fn fallbacks_drop_one_modification_each_and_end_unpatched() {
     let patch = |value: &str| json!({"cluster": {"operation": "Patch", "value": value}});
     let plan = plan(json!([patch("connectTimeout: 3s"), patch("altStatName: b")]));
     let (_, fallbacks, _) = apply_to(&plan);
@@ -154,14 +154,14 @@ fn in_place_of_a_refused_resource_comes_one_without_one_of_the_modifications_and
 }
 
 #[test]
-fn what_is_removed_is_gone() {
+fn remove_operation_deletes_the_resource() {
     let plan = plan(json!([{"listener": {"match": {"tags": {"a": "b"}}, "operation": "Remove"}}, {"httpFilter": {"operation": "Remove"}}]));
     let (resources, ..) = apply_to(&plan);
     assert!(resources[&XdsType::Listener].is_empty());
 }
 
 #[test]
-fn a_cluster_that_may_no_longer_ask_for_endpoints_is_marked() {
+fn cluster_patched_away_from_eds_gets_a_fallback() {
     let replace = json!({"operation": "Add", "value": format!("{{name: {NAME}, type: STRICT_DNS}}")});
     for change in [
         replace,

@@ -30,7 +30,7 @@ fn limits(policies: &Policies) -> Vec<(bool, Value)> {
 }
 
 #[test]
-fn a_policy_changes_routes_and_never_the_listener() {
+fn policy_changes_routes_and_never_the_listener() {
     let (without, with) = (Policies::default(), of(json!([{"default": requests(5)}])));
     let chain = |policies: &Policies| made::inbound(policies, Some(HttpProtocol::Http1)).chain;
     assert_eq!(chain(&without), chain(&with));
@@ -49,7 +49,7 @@ fn a_policy_changes_routes_and_never_the_listener() {
 }
 
 #[test]
-fn a_caller_has_a_limit_of_its_own_over_what_holds_for_all() {
+fn per_caller_limit_overrides_the_general_limit() {
     let caller = json!([{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}}]);
     let answer = json!({"local": {"http": {"onRateLimit": {"status": 503}}}});
     let shown: Vec<(bool, u64, u64)> = limits(&of(
@@ -69,7 +69,7 @@ fn a_caller_has_a_limit_of_its_own_over_what_holds_for_all() {
 }
 
 #[test]
-fn connections_are_counted_in_front_of_everything() {
+fn connection_limit_is_the_first_network_filter() {
     let rate = json!({"local": {"tcp": {"connectionRate": {"num": 3, "interval": "2s"}}}});
     let policies = of(json!([{"default": rate}]));
     let (ingress, _) = made::ingress(&policies, "a");

@@ -16,7 +16,7 @@ fn http(conf: Value) -> RetryPolicy {
 }
 
 #[test]
-fn defaults() {
+fn empty_conf_gives_the_default_retry_policy() {
     let want = RetryPolicy {
         retry_on: "gateway-error,connect-failure,refused-stream".into(),
         repeats_answers: true,
@@ -39,7 +39,7 @@ fn defaults() {
 }
 
 #[test]
-fn the_list_of_a_new_mesh_is_the_safe_default() {
+fn default_retry_on_list_gives_the_safe_policy() {
     let back_off = json!({"baseInterval": "25ms", "maxInterval": "250ms"});
     let conf = |retry_on: &[&str]| json!({"numRetries": 5, "backOff": back_off, "retryOn": retry_on});
     assert_eq!(http(conf(&defaults::HTTP_RETRY_ON)), safe::default_policy());
@@ -69,7 +69,7 @@ fn zero_switches_retries_off() {
 }
 
 #[test]
-fn conditions() {
+fn retry_on_maps_to_envoy_conditions_codes_and_methods() {
     for (list, want, codes, methods) in [
         (json!(["5xx", "Reset", "Retriable4xx"]), "5xx,reset,retriable-4xx", vec![], vec![]),
         (
@@ -98,7 +98,7 @@ fn conditions() {
 }
 
 #[test]
-fn back_off_is_always_something_envoy_takes() {
+fn back_off_is_always_valid_for_envoy() {
     let ms = Duration::from_millis;
     for (conf, base, max) in [
         (json!({"baseInterval": "1s", "maxInterval": "2s"}), ms(1000), Some(ms(2000))),
@@ -119,7 +119,7 @@ fn back_off_is_always_something_envoy_takes() {
 }
 
 #[test]
-fn the_rest_is_taken_over() {
+fn remaining_retry_fields_are_translated() {
     let got = http(json!({
         "numRetries": 3, "perTryTimeout": "0s",
         "retriableRequestHeaders": [{"name": "a", "value": "b"}], "retriableResponseHeaders": [{"type": "Present", "name": "c"}],

@@ -43,7 +43,7 @@ fn outbound(policies: &Policies, over: Option<&str>) -> [u64; 4] {
 }
 
 #[test]
-fn defaults_hold_without_policies_and_a_new_mesh_is_patient_where_it_takes_in() {
+fn timeouts_default_without_policies_and_are_generous_in_a_new_mesh() {
     assert_eq!(inbound(&Policies::default()), [5, 1, 15, 1800]);
     assert_eq!(outbound(&Policies::default(), None), [5, 3600, 15, 1800]);
     let made = ursa_policy::defaults::initial_policies("default", &[]).into_iter();
@@ -57,7 +57,7 @@ fn defaults_hold_without_policies_and_a_new_mesh_is_patient_where_it_takes_in() 
 }
 
 #[test]
-fn all_traffic_of_an_inbound() {
+fn catch_all_rule_sets_the_inbound_timeouts() {
     let policies = of_rules(json!([
         {"default": {"connectionTimeout": "1s", "http": {"requestTimeout": "2s", "maxConnectionDuration": "3s"}}},
         {"default": {"idleTimeout": "0s", "http": {"requestTimeout": "4s", "requestHeadersTimeout": "5s", "maxStreamDuration": "6s"}}}
@@ -84,7 +84,7 @@ fn all_traffic_of_an_inbound() {
 }
 
 #[test]
-fn callers_have_routes_of_their_own_before_all_others() {
+fn per_caller_timeouts_get_routes_before_the_catch_all() {
     let rule = |matches: Value, http: Value| json!({"matches": matches, "default": {"http": http}});
     let mut inbound = made::inbound(
         &of_rules(json!([
@@ -112,7 +112,7 @@ fn callers_have_routes_of_their_own_before_all_others() {
 }
 
 #[test]
-fn a_route_has_timeouts_of_requests_and_the_rest_is_the_destination_s() {
+fn route_overrides_request_timeouts_and_inherits_the_rest() {
     let route = policy(Kind::MeshHTTPRoute, "r", &[], json!({"to": []}));
     let of = |conf: Value| {
         let to_route = json!({"to": [{"targetRef": {"kind": "MeshHTTPRoute", "labels": {"kuma.io/display-name": "r"}}, "default": conf}]});

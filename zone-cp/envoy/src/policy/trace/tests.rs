@@ -91,7 +91,7 @@ fn spans_have_the_policys_tags_and_those_of_the_proxy() {
 }
 
 #[test]
-fn the_service_that_datadog_sees_may_say_where_requests_go() {
+fn datadog_split_service_appends_direction_and_destination() {
     let datadog = json!({"type": "Datadog", "datadog": {"url": "http://d.test:8126", "splitService": true}});
     let tracer = tracer(datadog, json!({})).unwrap().unwrap();
     let service = |direction, name| tracing(&tracer, direction, name)["provider"][1][1].as_str().unwrap().to_owned();

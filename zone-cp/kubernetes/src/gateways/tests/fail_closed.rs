@@ -56,7 +56,7 @@ fn with_web(listeners: Value) -> Cluster {
 }
 
 #[test]
-fn a_route_with_an_unsupported_filter_keeps_its_path_from_other_routes() {
+fn route_with_an_unsupported_filter_still_claims_its_path() {
     let mut cluster = with_web(http());
     let mut admin = rule("/admin", "shop", "web");
     admin["filters"] = json!([{"type": "ExtensionRef", "extensionRef": {"group": "traefik.io", "kind": "Middleware", "name": "auth"}}]);
@@ -205,7 +205,7 @@ fn grants_and_routes_apply_while_a_gateway_is_not_accepted() {
 }
 
 #[test]
-fn an_unreadable_record_closes_only_a_gateway_that_is_not_accepted() {
+fn unreadable_record_closes_only_a_gateway_that_is_not_accepted() {
     let mut cluster = with_web(json!([{"name": "http", "port": 80, "protocol": "HTTP"}]));
     cluster.put_route(Type::HttpRoute, "site", json!({"rules": [rule("/", "shop", "web")]}));
     cluster.reconcile();
@@ -227,7 +227,7 @@ fn an_unreadable_record_closes_only_a_gateway_that_is_not_accepted() {
 }
 
 #[test]
-fn an_invalid_backend_fails_alone() {
+fn invalid_backend_fails_alone() {
     let mut cluster = with_grants();
     cluster.put(
         Type::Service,
@@ -267,7 +267,7 @@ fn external_authorization_is_translated_and_a_missing_service_keeps_its_filter()
 }
 
 #[test]
-fn a_renewal_with_the_wrong_key_keeps_the_earlier_certificate() {
+fn renewal_with_the_wrong_key_keeps_the_earlier_certificate() {
     let mut cluster = with_web(json!([listeners()[0]]));
     let mut secret = certificate();
     cluster.put(Type::Secret, "shop", "shop-tls", secret.clone());
@@ -286,7 +286,7 @@ fn a_renewal_with_the_wrong_key_keeps_the_earlier_certificate() {
 }
 
 #[test]
-fn a_listener_says_that_the_cluster_has_no_tls_routes() {
+fn tls_listener_status_reports_the_missing_tls_route_crd() {
     let cluster = with_web(json!([{"name": "tls", "port": 443, "protocol": "TLS", "tls": {"mode": "Passthrough"}}]));
     let mut inventory = cluster.inventory();
     inventory.lose(Type::TlsRoute);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_copy_without_labels_and_annotations_gets_those_of_the_mesh_back() {
+fn pod_copy_gets_its_mesh_labels_and_annotations_back() {
     let web = json!({"name": "web", "readinessProbe": {"tcpSocket": {"port": 80}}});
     let pod = json!({"metadata": {"annotations": {PROBE_PORT: "9009"}}, "spec": {"containers": [web]}});
     for cni in [false, true] {
@@ -30,7 +30,7 @@ fn restored_pod_of_an_earlier_release_keeps_its_probe_port() {
 }
 
 #[test]
-fn a_copy_without_init_containers_gets_each_volume_once() {
+fn copy_without_init_containers_gets_each_volume_once() {
     let admit = |pod: &Value| patch(pod, "default", &sidecar(), &Patches::default()).unwrap().unwrap();
     let original = admit(&json!({"spec": {"containers": [{"name": "web"}]}}));
     let mut copy = json!({"spec": original["spec"]});
@@ -45,7 +45,7 @@ fn a_copy_without_init_containers_gets_each_volume_once() {
 }
 
 #[test]
-fn a_sidecar_of_another_mesh_is_left_alone() {
+fn sidecar_of_another_mesh_is_left_alone() {
     let foreign = json!({"name": SIDECAR, "args": ["run", "--mesh=default"]});
     let pod = json!({"spec": {"initContainers": [foreign], "containers": [{"name": "web"}]}});
     assert_eq!(patch(&pod, "default", &sidecar(), &Patches::default()), Ok(None));

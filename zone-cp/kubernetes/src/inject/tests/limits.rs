@@ -13,7 +13,7 @@ fn injected(sidecar: &Sidecar, patches: &Patches) -> [Value; 2] {
 }
 
 #[test]
-fn the_init_container_has_the_resources_of_the_sidecar_unless_it_has_its_own() {
+fn init_container_has_the_resources_of_the_sidecar_unless_it_has_its_own() {
     let (mut sidecar, mut patches) = (sidecar(), Patches::default());
     assert_eq!(injected(&sidecar, &patches)[0], json!(sidecar.resources));
     let low_limit = json!({"initPatch": [{"op": "add", "path": "/resources/limits/cpu", "value": "20m"}]});
@@ -24,7 +24,7 @@ fn the_init_container_has_the_resources_of_the_sidecar_unless_it_has_its_own() {
 }
 
 #[test]
-fn a_cpu_limit_is_only_for_a_pod_that_a_quota_would_refuse_without_it() {
+fn cpu_limit_is_only_for_a_pod_that_a_quota_would_refuse_without_it() {
     let (mut sidecar, limited) = (sidecar(), typed(&pod(json!({"limits": {"cpu": "100m"}}))));
     assert!(sidecar.alone_lacks_cpu_limit(&limited) && !sidecar.alone_lacks_cpu_limit(&typed(&pod(json!({})))));
     sidecar.limit_cpu();
@@ -37,7 +37,7 @@ fn a_cpu_limit_is_only_for_a_pod_that_a_quota_would_refuse_without_it() {
 }
 
 #[test]
-fn a_pod_that_loses_the_class_guaranteed_gets_a_warning() {
+fn pod_that_loses_the_class_guaranteed_gets_a_warning() {
     let fixed = json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "1", "memory": "1Gi"}});
     let warns = |resources: &Value, sidecar: &Sidecar| {
         let injection = crate::inject::patch(&typed(&pod(resources.clone())), "default", sidecar, &Patches::default());

@@ -14,7 +14,7 @@ fn pod(mut spec: Value) -> Value {
 }
 
 #[test]
-fn a_pod_keeps_its_pull_secrets_and_evictable_volumes_beside_those_of_the_sidecar() {
+fn pod_keeps_its_pull_secrets_and_evictable_volumes_beside_those_of_the_sidecar() {
     let evictable = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
     let private = Sidecar {
         pull_secrets: vec!["a".into(), "b".into()],
@@ -54,7 +54,7 @@ fn no_container_of_a_later_webhook_runs_between_the_redirection_and_the_sidecar(
 }
 
 #[test]
-fn the_sidecar_runs_as_the_last_user_of_its_namespace() {
+fn sidecar_runs_as_the_last_uid_of_the_namespaces_range() {
     let user = |range: &str| {
         platform::user_in(&typed(&json!({"metadata": {"annotations": {"openshift.io/sa.scc.uid-range": range}}})).metadata).ok()
     };
@@ -88,7 +88,7 @@ fn only_a_pod_without_the_clusters_domain_needs_the_address_of_its_control_plane
 }
 
 #[test]
-fn the_resources_of_a_whole_pod_grow_by_those_of_the_sidecar() {
+fn resources_of_a_whole_pod_grow_by_those_of_the_sidecar() {
     let sidecar = Sidecar {
         resources: resources::requirements("50m", "64Mi", "512Mi"),
         ..sidecar()

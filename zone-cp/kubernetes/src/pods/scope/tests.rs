@@ -80,7 +80,7 @@ fn pod_of(number: usize, app: &str, is_ready: bool) -> Box<Pod> {
 }
 
 #[test]
-fn a_new_pod_costs_as_much_among_fifty_services_as_among_two() {
+fn new_pod_costs_as_much_among_fifty_services_as_among_two() {
     for count in [2, 50] {
         let mut zone = Zone::new();
         zone.add_service("kubernetes", "10.96.0.1", "tcp", Value::Null);
@@ -98,7 +98,7 @@ fn a_new_pod_costs_as_much_among_fifty_services_as_among_two() {
 }
 
 #[test]
-fn a_scope_gives_the_writes_of_its_whole_namespace() {
+fn scoped_reconcile_matches_a_full_namespace_reconcile() {
     let (mut zone, mut random) = (Zone::new(), StdRng::seed_from_u64(1));
     zone.add_service("a", "10.96.0.1", "http", json!({"app": "a"}));
     zone.add_service("stable", "10.96.0.2", "grpc", json!({"app": "b", "version": "1"}));

@@ -24,7 +24,7 @@ fn leads(path: &str, to: &str) -> (String, String) {
 }
 
 #[test]
-fn an_invalid_rule_answers_500_and_the_others_work() {
+fn invalid_rule_answers_500_and_the_others_work() {
     let set_host = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "Host", "value": "a"}]}});
     let with_redirect = json!([{"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}}, {"type": "ExternalAuth"}]);
     for invalid in [
@@ -67,7 +67,7 @@ fn an_invalid_rule_answers_500_and_the_others_work() {
 }
 
 #[test]
-fn an_invalid_match_fails_all_requests_that_it_could_mean() {
+fn invalid_match_fails_all_requests_that_it_could_mean() {
     let failing = |matching: Value| {
         let made = read(&with_rules(json!([rule("/", json!({"matches": [matching]}))])), &[]);
         assert_eq!(paths(&made).first().map(|(_, to)| to.as_str()), Some(FAILS), "{made:?}");
@@ -94,14 +94,14 @@ fn an_invalid_match_fails_all_requests_that_it_could_mean() {
 }
 
 #[test]
-fn the_rule_for_unmatched_requests_has_no_prefix_that_would_hide_regular_expressions() {
+fn rule_for_unmatched_requests_has_no_prefix_that_would_hide_regular_expressions() {
     let matching = json!({"path": {"type": "RegularExpression", "value": "/v[0-9]+"}});
     let made = read(&with_rules(json!([rule("/", json!({"matches": [matching]}))])), &[]);
     assert_eq!(paths(&made), [leads("/v[0-9]+", "next"), leads("", "NoMatchingRule404")]);
 }
 
 #[test]
-fn a_grpc_route_for_a_service_is_followed_and_fails_closed() {
+fn grpc_route_for_a_service_is_followed_and_fails_closed() {
     let method = |name: &str| json!([{"method": {"service": "shop.Pay", "method": name}}]);
     let mut route = with_rules(json!([
         rule("", json!({"matches": method("Charge")})),
@@ -129,7 +129,7 @@ fn a_grpc_route_for_a_service_is_followed_and_fails_closed() {
 }
 
 #[test]
-fn a_part_of_a_route_that_cannot_be_read_is_named_in_its_status() {
+fn part_of_a_route_that_cannot_be_read_is_named_in_its_status() {
     let mut by_port_name = web();
     by_port_name["port"] = "http".into();
     for (field, value, message, served) in [
@@ -169,7 +169,7 @@ fn a_part_of_a_route_that_cannot_be_read_is_named_in_its_status() {
 }
 
 #[test]
-fn a_grant_that_cannot_be_read_allows_nothing() {
+fn grant_that_cannot_be_read_allows_nothing() {
     let route = route(
         "shop",
         web(),

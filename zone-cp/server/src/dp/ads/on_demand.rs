@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_waits_for_a_build_and_a_late_one_is_named() {
+    async fn requested_address_is_released_only_after_a_build() {
         let (mut stream, chosen) = (OnDemand::default(), Chosen::default());
         let news = stream.hear(&mut asks([1]), &MeshWorld::default());
         assert!(news.needs_build && !stream.is_waiting(Some(&chosen)));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_scan_is_answered_up_to_the_limit() {
+    async fn address_scan_is_tracked_only_up_to_the_limit() {
         let (mut stream, mut request) = (OnDemand::default(), asks(0..10 * 50_000));
         let news = stream.hear(&mut request, &MeshWorld::default());
         assert!(news.begins_scan && request.resource_names_subscribe.is_empty());

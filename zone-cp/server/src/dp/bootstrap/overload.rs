@@ -71,7 +71,7 @@ pub(super) fn manager(is_gateway: bool, resources: &Resources) -> Option<Value> 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_gateway_takes_only_the_connections_that_fit_into_its_memory_and_files() {
+    fn gateway_takes_only_the_connections_that_fit_into_its_memory_and_files() {
         for (max_heap_size_bytes, max_open_files, limit) in
             [(512 << 20, 1 << 20, 8192), (64 << 30, 0, 50_000), (0, 0, 50_000), (0, 1024, 341)]
         {

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn no_pattern_is_slow() {
+    fn stats_tag_patterns_are_cheap_for_envoy_to_match() {
         for slow in [
             r"((.+?)\.)rbac\.",
             r"^((.+?)\.)rbac\.",

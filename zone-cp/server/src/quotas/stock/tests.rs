@@ -68,7 +68,7 @@ impl Zone {
 }
 
 #[test]
-fn a_small_quota_is_used_up_exactly_wherever_requests_come() {
+fn small_quota_is_used_exactly_across_zones() {
     let (mut leader, mut a, mut b) = (Ledger::default(), Zone::new("a"), Zone::new("b"));
     let of_minute = terms(10, 60_000);
     let mut passed = 0;
@@ -83,7 +83,7 @@ fn a_small_quota_is_used_up_exactly_wherever_requests_come() {
 }
 
 #[test]
-fn a_steady_stream_seldom_asks_and_is_never_refused_below_the_rate() {
+fn steady_load_below_the_rate_passes_with_few_quota_requests() {
     let (mut leader, mut a, mut b) = (Ledger::default(), Zone::new("a"), Zone::new("b"));
     let of_second = terms(1000, 1000);
     let mut waited = 0;
@@ -103,7 +103,7 @@ fn a_steady_stream_seldom_asks_and_is_never_refused_below_the_rate() {
 }
 
 #[test]
-fn above_the_rate_all_zones_together_pass_what_it_says() {
+fn overloaded_zones_together_pass_only_the_configured_rate() {
     let (mut leader, mut a, mut b) = (Ledger::default(), Zone::new("a"), Zone::new("b"));
     let of_second = terms(100, 1000);
     let mut passed = [0, 0];
@@ -146,7 +146,7 @@ fn without_the_global_a_zone_keeps_to_its_share() {
 }
 
 #[test]
-fn a_zones_own_policy_asks_nobody() {
+fn zone_local_policy_needs_no_quota_requests() {
     let mut zone = Zone::new("a");
     let own = Terms {
         own: true,

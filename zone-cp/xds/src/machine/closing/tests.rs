@@ -180,7 +180,7 @@ impl Envoy {
 }
 
 #[test]
-fn one_more_caller_replaces_no_chain_also_across_a_restart() {
+fn added_caller_replaces_no_filter_chain_even_across_a_restart() {
     for (kind, early) in GUARD_TYPES.into_iter().flat_map(|kind| (0..=3).map(move |early| (kind, early))) {
         let mut envoy = Envoy::new(kind);
         let mut machine = envoy.connect("a", 0);
@@ -192,7 +192,7 @@ fn one_more_caller_replaces_no_chain_also_across_a_restart() {
 }
 
 #[test]
-fn a_removed_caller_is_cut_off_wherever_the_stream_breaks() {
+fn removed_caller_is_cut_off_wherever_the_stream_breaks() {
     for kind in GUARD_TYPES {
         for (steps, early) in (0..=3).flat_map(|steps| (0..=3).map(move |early| (steps, early))) {
             let mut envoy = Envoy::new(kind);
@@ -207,7 +207,7 @@ fn a_removed_caller_is_cut_off_wherever_the_stream_breaks() {
 }
 
 #[test]
-fn a_caller_that_is_removed_during_an_earlier_removal_is_cut_off_too() {
+fn caller_that_is_removed_during_an_earlier_removal_is_cut_off_too() {
     for mut envoy in GUARD_TYPES.map(Envoy::new) {
         let mut machine = envoy.connect("abc", 0);
         envoy.change(&mut machine, &["ab", "a"], usize::MAX);
@@ -216,7 +216,7 @@ fn a_caller_that_is_removed_during_an_earlier_removal_is_cut_off_too() {
 }
 
 #[test]
-fn a_removal_is_not_in_effect_while_its_connections_stay() {
+fn caller_removal_is_pending_while_envoy_rejects_the_listener() {
     for mut envoy in GUARD_TYPES.map(Envoy::new) {
         let mut machine = envoy.connect("ab", 0);
         envoy.refuses = Some(XdsType::Listener);

@@ -93,7 +93,7 @@ fn listed(zones: &[(u32, &str)]) -> Vec<(u32, String)> {
 }
 
 #[test]
-fn without_a_word_on_it_nothing_changes() {
+fn default_locality_settings_change_nothing() {
     for nothing in [json!({}), json!({"disabled": false})] {
         assert_eq!(order(nothing, true), None);
     }
@@ -101,7 +101,7 @@ fn without_a_word_on_it_nothing_changes() {
 }
 
 #[test]
-fn zones_are_alike_or_in_the_order_of_the_rules() {
+fn zones_share_a_priority_or_follow_the_failover_rules() {
     assert_eq!(
         zones(json!({"disabled": true})),
         listed(&[(0, "east"), (0, "north"), (0, "west"), (1, "south")])
@@ -127,7 +127,7 @@ fn zones_are_alike_or_in_the_order_of_the_rules() {
 }
 
 #[test]
-fn what_is_near_gets_its_share() {
+fn affinity_tags_weight_the_nearest_endpoints() {
     let near = json!({"affinityTags": [{"key": "absent"}, {"key": "node"}]});
     let of = |priority, zone: &str, weight, count| (priority, zone.to_owned(), Some(weight), count);
     let alone = arranged(&order(json!({"localZone": near}), true).unwrap());
@@ -141,7 +141,7 @@ fn what_is_near_gets_its_share() {
 }
 
 #[test]
-fn a_threshold_is_what_it_says() {
+fn failover_threshold_sets_the_overprovisioning_factor() {
     let factor = |percentage: Value| {
         let locality = json!({"crossZone": {"failoverThreshold": {"percentage": percentage}}});
         order(locality, true).unwrap().overprovisioning.unwrap()
@@ -159,7 +159,7 @@ fn a_threshold_is_what_it_says() {
 }
 
 #[test]
-fn the_traffic_distribution_of_a_service_puts_the_nearest_endpoints_first() {
+fn traffic_distribution_of_a_service_puts_the_nearest_endpoints_first() {
     use ursa_model::service_labels::{TOPOLOGY, TRAFFIC_DISTRIBUTION};
     let places = [["n1", "a"], ["n2", "a"], ["n3", "b"]];
     let mut all = endpoints();

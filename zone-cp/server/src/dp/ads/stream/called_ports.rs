@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn clusters_come_at_once_and_chains_after_a_pause() {
+    async fn called_ports_get_clusters_at_once_and_filter_chains_after_a_pause() {
         let mut ports = CalledPorts {
             own: Some(OwnPorts::default()),
             ..CalledPorts::default()

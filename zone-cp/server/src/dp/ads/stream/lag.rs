@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_envoy_that_keeps_up_with_endless_changes_is_not_behind_and_a_silent_one_is() {
+    async fn unresponsive_envoy_lags_but_one_following_constant_changes_does_not() {
         let mut stream = Stream {
             machine: Machine::new(),
             ..Stream::default()
