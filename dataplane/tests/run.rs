@@ -414,7 +414,7 @@ async fn leftover_envoy_is_terminated_by_the_next_start() {
     wait::until("ready", async || site.is_ready().await).await;
     assert!(left.try_wait().unwrap().is_some(), "it runs on");
     assert!(get(listen, "/").await.unwrap().ends_with("whole"));
-    assert!(program.output().contains("an Envoy of an earlier run"), "{}", program.output());
+    assert!(program.output().contains("a leftover Envoy of this proxy"), "{}", program.output());
 }
 
 #[tokio::test]

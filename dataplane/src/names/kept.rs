@@ -51,7 +51,7 @@ impl NamesCache {
         let content: Content<Names> = match serde_json::from_slice(&bytes) {
             Ok(content) => content,
             Err(error) => {
-                warn!(file = %self.path.display(), %error, "the names of the last run cannot be read; the control plane sends them again");
+                warn!(file = %self.path.display(), %error, "cannot read the cached DNS names; the control plane sends them again");
                 return None;
             }
         };
@@ -60,7 +60,7 @@ impl NamesCache {
         }
         info!(
             names = content.names.records.len(),
-            "using the names of the last run until the control plane sends others"
+            "using the cached DNS names until the control plane sends new ones"
         );
         Some(content.names)
     }
@@ -75,7 +75,7 @@ impl NamesCache {
             .map_err(std::io::Error::other)
             .and_then(|bytes| fs::write_atomic(&self.path, &bytes, fs::PRIVATE));
         if let Err(error) = written {
-            warn!(file = %self.path.display(), %error, "the names of the mesh are not kept for the next start");
+            warn!(file = %self.path.display(), %error, "cannot cache the mesh's DNS names for the next start");
         }
     }
 

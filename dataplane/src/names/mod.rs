@@ -64,7 +64,7 @@ pub(crate) struct Settings {
 pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let sockets = Sockets::bind(settings.port, settings.ipv6, &context.sockets)?;
-        info!(addresses = ?sockets.addresses, "names of the mesh are resolved here");
+        info!(addresses = ?sockets.addresses, "DNS proxy for mesh names is listening");
         let metrics = Metrics::default();
         metrics.register(&mut context.registry.lock());
         let kept = context.kept_dir.as_deref().map(|dir| NamesCache::new(dir, context.names.proxy()));
@@ -130,7 +130,7 @@ async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: 
             context.names.declined().await;
         }
         if waiting.lock().take().is_some() {
-            warn!("the control plane has sent no names of the mesh yet: ready without them");
+            warn!("the control plane has sent no DNS names yet: ready without them");
         }
         std::future::pending::<()>().await;
     };

@@ -111,7 +111,7 @@ impl Nameservers {
         let named = match text::read(&self.path, MAX_BYTES) {
             Ok(text) => parse(&text, self.port),
             Err(error) => {
-                warn!(%path, %error, "cannot read which nameservers this machine has");
+                warn!(%path, %error, "cannot read this machine's nameservers");
                 return before.to_vec();
             }
         };

@@ -127,7 +127,7 @@ impl Resolver {
             if self.log_limit.pass("zone").is_some() {
                 warn!(
                     hostname,
-                    "this workload has not called this name before, and the zone's control plane does not answer"
+                    "cannot resolve a name that this workload has not called before: the zone's control plane does not respond"
                 );
             }
             return self.failure(query);
@@ -207,7 +207,7 @@ impl Resolver {
             }
             None => {
                 if self.log_limit.pass("silent").is_some() {
-                    warn!("no nameserver of this machine answers");
+                    warn!("no upstream nameserver responds");
                 }
                 self.failure(&query)
             }

@@ -113,7 +113,7 @@ impl Delivery {
             debug!(
                 receiver = self.receiver.name,
                 reason = failure.reason,
-                "the alerts from before the restore cannot be ended yet"
+                "cannot resolve the alerts from before the restore yet"
             );
             self.orphans = Some(Deadline::after(REPEAT));
         }
@@ -158,7 +158,7 @@ impl Delivery {
             failure.reason
         });
         match &failure {
-            Some(reason) if failure != self.failure => warn!(receiver, reason, "a notification did not arrive: trying again"),
+            Some(reason) if failure != self.failure => warn!(receiver, reason, "cannot deliver a notification: trying again"),
             Some(_) => {}
             None => {
                 for record in due.iter().filter(|record| !record.is_sent_to(receiver)) {

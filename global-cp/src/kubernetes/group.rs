@@ -47,7 +47,7 @@ impl Group {
                 done: BTreeSet::new(),
             };
             if kubernetes.store(&name, None, texts(&ca, &founding)).await? {
-                info!(secret = name, founders, "the control plane has a CA now");
+                info!(secret = name, founders, "created the cluster CA");
             }
         }
     }

@@ -124,7 +124,7 @@ impl Reconciler {
         let mut done = group.note(&self.kubernetes, place, self.ordinal).await?;
         if status.needs_vote() {
             self.admin()?.change(&Change::PromoteNode(status.node_id, None)).await?;
-            info!(node = status.node_id, "the node has a vote");
+            info!(node = status.node_id, "the node is a voter");
         }
         if status.leads() {
             done &= self.keep_secrets(&outside).await?;
@@ -166,7 +166,7 @@ impl Reconciler {
                 Some(token) => token,
                 None => {
                     let body = json!({"zone": zone, "scope": ["cp"], "validFor": ZONE_TOKEN_LIFE});
-                    info!(zone, secret = name, "making the Secret with which the zone joins");
+                    info!(zone, secret = name, "creating the zone's join Secret");
                     let answer = self.admin()?.call(Method::POST, "/tokens/zone", Some(&body)).await?;
                     answer.as_str().context("the control plane has given no token")?.to_owned()
                 }

@@ -129,7 +129,7 @@ async fn find(
         None => (None, None),
     };
     let start = plan::start(place, ordinal, &group.founding, folder, members.as_deref());
-    info!(?start, ?folder, ?members, "how this node starts");
+    info!(?start, ?folder, ?members, "chose the node's start mode");
     Ok(match (start, admin) {
         (Start::Founder { id } | Start::Resume { id }, _) => Some(Node {
             id,
@@ -195,7 +195,7 @@ fn put_aside(place: &PodIdentity) -> Result<()> {
     if former.exists() {
         fs::remove_dir_all(&former).with_context(|| format!("cannot remove {}", former.display()))?;
     }
-    warn!(folder = %former.display(), "the data of a node that is no longer a member is kept there");
+    warn!(folder = %former.display(), "kept the data folder of a former member");
     fs::rename(&now, &former).with_context(|| format!("cannot move {}", now.display()))
 }
 

@@ -79,7 +79,7 @@ async fn record(plane: &Plane, site: &Site, user: String) {
     let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), now, ops);
     set.actor = user;
     if !matches!(within(RECORDING, plane.propose(set)).await, Ok(Ok(_))) {
-        info!("the backup is complete, and its time cannot be stored now");
+        info!("the backup is complete, but its time cannot be recorded now");
     }
 }
 
@@ -125,7 +125,7 @@ async fn backup(parts: Parts, call: Call, body: Input<BackupRequest>) -> RawAnsw
         .export(env!("CARGO_PKG_VERSION"), Timestamp::now())
         .await
         .map_err(|error| {
-            warn!(%error, "no backup can be made");
+            warn!(%error, "cannot create a backup");
             Error::unavailable(&ursa_backend::Unavailable {
                 reason: "the store has stopped",
                 leader: None,

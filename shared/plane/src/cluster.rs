@@ -91,14 +91,14 @@ pub(crate) fn store_config(cluster: &Cluster, data_dir: &Path, tasks: &Tasks) ->
                     sender.send_if_modified(|current| {
                         let changed = **current != read;
                         if changed {
-                            info!("a new node certificate is used");
+                            info!("loaded a new node certificate");
                             *current = Arc::new(read);
                         }
                         changed
                     });
                 }
-                Ok(Err(error)) => error!(error = format!("{error:#}"), "the node certificate cannot be read again"),
-                Err(error) => error!(%error, "the node certificate cannot be read again"),
+                Ok(Err(error)) => error!(error = format!("{error:#}"), "cannot reload the node certificate"),
+                Err(error) => error!(%error, "cannot reload the node certificate"),
             }
         }
     });
@@ -165,7 +165,7 @@ async fn follow_readiness(store: Store, needs_vote: bool, (readiness, guard): (R
         if why != unready.as_ref().map(|(why, _)| *why) {
             match why {
                 Some(NO_QUORUM) => info!("no contact with a majority of the nodes: not ready"),
-                Some(NO_VOTE) => info!("this node has no vote: not ready until it is promoted"),
+                Some(NO_VOTE) => info!("this node is not a voter: not ready until it is promoted"),
                 Some(_) => info!("this node is behind the others: not ready"),
                 None => {}
             }

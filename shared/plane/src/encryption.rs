@@ -59,7 +59,7 @@ async fn rotate(store: Store, call: Call) -> Answer<EncryptionView> {
         Ok(_) => reply(StatusCode::ACCEPTED, &view(store.encryption())),
         Err(error @ (seal::Error::Off | seal::Error::Busy { .. })) => Err(Error::conflict(error)),
         Err(error) => {
-            tracing::error!(error = %ursa_runtime::error::Chain(&error), "no new data key could be made");
+            tracing::error!(error = %ursa_runtime::error::Chain(&error), "cannot generate a new data key");
             Err(Error::unavailable(&ursa_backend::Unavailable {
                 reason: "the new key could not be stored; nothing was changed, see the log of this node",
                 leader: None,

@@ -378,7 +378,7 @@ impl Host {
                     .collect();
                 if !meshes.is_subset(&complete) {
                     if let Err(error) = bootstrap::complete_meshes(&plane, &site).await {
-                        warn!(error = %Chain(&error), "a new mesh has no key for tokens and no policies yet: trying again");
+                        warn!(error = %Chain(&error), "a new mesh has no token signing key and no default policies yet: trying again");
                         if !backoff.wait(&cancel).await {
                             return;
                         }

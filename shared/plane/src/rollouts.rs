@@ -158,11 +158,11 @@ async fn commit(plane: &Plane, term: u64, of: &ResourceKey, step: &str, ops: Vec
     let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), ops);
     set.actor = format!("{} {}", of.kind(), of.name());
     match plane.propose_on(Basis::Leader { term }, set).await {
-        Ok(applied) if applied.rejected.is_none() => info!(%of, step, revision = applied.revision, "a step is committed"),
+        Ok(applied) if applied.rejected.is_none() => info!(%of, step, revision = applied.revision, "committed a rollout step"),
         Ok(_) => debug!(%of, step, "the rollout was changed concurrently"),
         Err(ProvisionalProposeError::Failed(error @ (ProposeError::NoSpace(_) | ProposeError::Unsupported(_)))) => {
-            warn!(%of, step, %error, "a step cannot be stored")
+            warn!(%of, step, %error, "cannot store a rollout step")
         }
-        Err(error) => debug!(%of, step, %error, "a step is not committed"),
+        Err(error) => debug!(%of, step, %error, "a rollout step was not committed"),
     }
 }

@@ -106,8 +106,8 @@ impl ShutdownPhases {
             }
             if !back.cancel_token().is_cancelled() && store.peers().is_some() {
                 match store.hand_over(Deadline::after(HAND_OVER)).await {
-                    Ok(leader) => info!(leader, "this node does not lead"),
-                    Err(error) => warn!(error = %Chain(&error), "no other node has taken over the lead; they elect one"),
+                    Ok(leader) => info!(leader, "this node is not the leader"),
+                    Err(error) => warn!(error = %Chain(&error), "leadership transfer failed; the other nodes will elect a leader"),
                 }
             }
             let hooks = std::mem::take(&mut *hooks.lock());
@@ -116,8 +116,8 @@ impl ShutdownPhases {
             back.shutdown(LAST).await;
             match within(CLOSE, store.shutdown()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => warn!(error = %Chain(&error), "the store was not closed cleanly; its next start rebuilds what it must"),
-                Err(late) => warn!(error = %late, "the store was not closed cleanly; its next start rebuilds what it must"),
+                Ok(Err(error)) => warn!(error = %Chain(&error), "the store was not closed cleanly; it will recover at the next start"),
+                Err(late) => warn!(error = %late, "the store was not closed cleanly; it will recover at the next start"),
             }
         });
         let mut status = process.clone().run(LAST_WRITES + HAND_OVER + grace + LAST + CLOSE).await;

@@ -213,7 +213,7 @@ impl HotRestart {
                 match (outcome, successor) {
                     (_, Some(successor)) => return Ok(successor),
                     (Outcome::Failed(why), _) if is_above_zero(admin, STOPPED).await => return Err(Error::ListenersLost(why)),
-                    (outcome, _) => warn!(?outcome, "the hot restart did not happen, and this sidecar goes on"),
+                    (outcome, _) => warn!(?outcome, "the hot restart failed; this sidecar keeps running"),
                 }
             }
         };
@@ -265,7 +265,7 @@ impl HotRestart {
         };
         if let Outcome::Done(pid) = outcome {
             if let Err(error) = handover::name_main_process(pid) {
-                warn!(%error, "cannot tell systemd of the new sidecar, so it will restart the service when this process ends");
+                warn!(%error, "cannot notify systemd of the new sidecar, so it will restart the service when this process exits");
             }
             self.is_newest.store(false, Ordering::Release);
             self.retired.cancel();
@@ -333,7 +333,7 @@ impl HotRestart {
             () = ended => {}
             () = told => {}
         }
-        info!(after = ?began.elapsed(), open, "the sidecar from before the hot restart ends");
+        info!(after = ?began.elapsed(), open, "the sidecar from before the hot restart exits");
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) async fn serve(listener: UnixListener, phases: watch::Receiver<Phase>
         let response = drained.map_or_else(|error| Chain(&error).to_string(), |()| OK.to_owned());
         match response.as_str() {
             OK => info!("the Pod terminates: asking callers to close their connections"),
-            error => warn!(error, "the Pod terminates, but Envoy's listeners were not told to drain"),
+            error => warn!(error, "the Pod terminates, but Envoy's listeners cannot be drained"),
         }
         // The hook may have timed out.
         let _ = hook.write_all(response.as_bytes()).await;

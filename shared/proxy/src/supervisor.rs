@@ -182,7 +182,7 @@ impl Supervisor {
         if let Some((hot, successor)) = replaced {
             tokio::select! {
                 biased;
-                exit = process.ended() => warn!(exit = exit_text(exit), "the Envoy from before the hot restart has ended"),
+                exit = process.ended() => warn!(exit = exit_text(exit), "the Envoy from before the hot restart has exited"),
                 () = hot.keep_connections(&admin, successor, &self.config.drain, cancel) => {}
             }
         } else {
@@ -328,7 +328,7 @@ impl Supervisor {
         let mut withdrawn = std::pin::pin!(self.stay_withdrawn());
         tokio::select! {
             biased;
-            exit = process.ended() => return warn!(exit = exit_text(exit), "Envoy ended while draining"),
+            exit = process.ended() => return warn!(exit = exit_text(exit), "Envoy exited while draining"),
             outcome = self.withdraw(limit) => if outcome == Withdrawn::Last {
                 (limit, quiet) = (limit.min(began.elapsed() + LAST_PROXY_DRAIN), Duration::ZERO);
             }
@@ -337,10 +337,10 @@ impl Supervisor {
         // Continue the drain even if the next two admin calls fail. Envoy is still serving, so requests in flight should still get time to
         // finish.
         if let Err(error) = admin.fail_health_checks().await {
-            warn!(error = %Chain(&error), "Envoy was not told to drain");
+            warn!(error = %Chain(&error), "cannot tell Envoy to drain");
         }
         if let Err(error) = admin.drain_listeners().await {
-            warn!(error = %Chain(&error), "Envoy's listeners were not told to drain");
+            warn!(error = %Chain(&error), "cannot drain Envoy's listeners");
         }
         let mut drain = DrainWatch::new(limit, quiet);
         let mut ticker = heartbeat::every(DRAIN_PERIOD, &CancellationToken::new());
@@ -348,7 +348,7 @@ impl Supervisor {
         loop {
             let sample = tokio::select! {
                 biased;
-                exit = process.ended() => return warn!(exit = exit_text(exit), "Envoy ended while draining"),
+                exit = process.ended() => return warn!(exit = exit_text(exit), "Envoy exited while draining"),
                 () = &mut withdrawn => continue,
                 sample = admin.connections() => sample.inspect_err(|error| warn!(error = %Chain(error), "cannot count connections")).ok(),
             };
@@ -371,7 +371,7 @@ impl Supervisor {
             }
             tokio::select! {
                 biased;
-                exit = process.ended() => return warn!(exit = exit_text(exit), "Envoy ended while draining"),
+                exit = process.ended() => return warn!(exit = exit_text(exit), "Envoy exited while draining"),
                 () = &mut withdrawn => {}
                 _ = ticker.tick() => {}
             }
@@ -424,7 +424,7 @@ impl Supervisor {
                 warn!(?grace, "Envoy did not stop in time: killing it");
                 process.kill();
                 if within(grace, process.ended()).await.is_err() {
-                    warn!("Envoy is still there after SIGKILL");
+                    warn!("Envoy is still running after SIGKILL");
                 }
             }
         }

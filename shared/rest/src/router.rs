@@ -70,7 +70,7 @@ async fn serve(shared: Arc<Shared>, route: Arc<Route>, request: Request) -> RawA
     let authorized = call.authorized.clone();
     let response = (route.handler)(call, body).await;
     if response.status().is_success() && !authorized.load(Ordering::Relaxed) {
-        tracing::error!(route = operation.path, "a handler has not checked the right of its route");
+        tracing::error!(route = operation.path, "a handler did not check its route's permission");
         return Err(Error::internal("Internal error"));
     }
     Ok(response)

@@ -388,7 +388,7 @@ impl Store {
             }
             Err(error) => tracing::warn!(
                 %error,
-                "not recovered: the log names other members, but no cluster is configured; this node goes on with what it has"
+                "not recovered: the log names other members, but no cluster is configured; this node continues with its local data"
             ),
         }
         if self.view().history_id() == HistoryId::default() && raft.is_leader() {

@@ -192,7 +192,12 @@ pub(super) async fn start(
             true => mirror.noted_global().await?,
             false => None,
         };
-        info!(objects = count, changes = ops.len(), ?global, "the cluster was read");
+        info!(
+            objects = count,
+            changes = ops.len(),
+            ?global,
+            "initial sync with the Kubernetes API is complete"
+        );
         mirror.store(ops, global).await?;
     }
     for (kind, told) in lists.into_iter().chain(later) {

@@ -268,7 +268,7 @@ impl<'a> Retries<'a> {
     fn succeed(&mut self) {
         self.backoff.reset();
         if self.last.take().is_some() {
-            info!(objects = self.what, "the cluster answers again");
+            info!(objects = self.what, "the Kubernetes API responds again");
         }
     }
 }

@@ -205,17 +205,17 @@ impl Prober {
         let (zone, socket) = (ingress.zone.as_ref(), &key.socket);
         let message = match reason {
             Reason::IngressSilent if key.hidden_zone.is_some() => {
-                warn!(other = zone, %socket, "a hidden zone does not answer through its relay");
+                warn!(other = zone, %socket, "a hidden zone does not respond through its relay");
                 format!("it does not answer through its relay at {socket}; the log of its ingress says why no tunnel is open")
             }
             Reason::IngressSilent => {
-                warn!(other = zone, %socket, "an ingress of another zone does not answer");
+                warn!(other = zone, %socket, "an ingress of another zone does not respond");
                 format!(
                     "its ingress {socket} does not answer the control plane of this zone; label {OFFLINE_ZONES} of a Mesh sets how its services are treated"
                 )
             }
             _ => {
-                info!(other = zone, %socket, "an ingress of another zone answers again");
+                info!(other = zone, %socket, "an ingress of another zone responds again");
                 format!("its ingress {socket} answers again")
             }
         };

@@ -191,7 +191,7 @@ impl Fetcher {
         let Some(file) = &self.file else { return };
         let document = serde_json::to_vec(self.sets.as_ref()).unwrap_or_default();
         if let Err(error) = fs::write_atomic(file, &document, 0o600) {
-            warn!(file = %file.display(), %error, "cannot keep the keys of issuers: they are fetched again after a restart");
+            warn!(file = %file.display(), %error, "cannot cache the issuers' keys: they are fetched again after a restart");
         }
     }
 }

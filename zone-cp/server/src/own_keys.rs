@@ -26,7 +26,7 @@ async fn follow(plane: Plane) {
         if let Some(set) = needed
             && let Err(error) = plane.propose(set).await
         {
-            tracing::warn!(error = %Chain(&error), "cannot update the zone's own keys of proxy tokens: trying again");
+            tracing::warn!(error = %Chain(&error), "cannot update the zone's signing keys for proxy tokens: trying again");
             Deadline::after(backoff.next_delay()).passed().await;
             continue;
         }

@@ -184,11 +184,11 @@ impl Inner {
                 if !was_away {
                     warn!(
                         why,
-                        "the global control plane does not answer rate limit requests: this zone keeps its last share"
+                        "the global control plane does not respond to rate limit requests: this zone keeps its last share"
                     );
                 }
             }
-            None if was_away => info!("the global control plane answers rate limit requests again"),
+            None if was_away => info!("the global control plane responds to rate limit requests again"),
             None => {}
         }
     }

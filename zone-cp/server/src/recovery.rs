@@ -302,7 +302,7 @@ impl Recovery for Recovering {
             let has_new_ca = self.adopt_ca(&saved.server_ca)?;
             if !kit.is_empty() || view.origin().is_some() {
                 let (mut ops, lost_roots) = kit.merge(&view, Timestamp(saved.changed_ms));
-                info!(resources = ops.len(), "taking the zone's resources from its recovery kit");
+                info!(resources = ops.len(), "restoring the zone's resources from its recovery kit");
                 let site = ursa_backend::Site::Zone {
                     name: self.zone.clone(),
                     federated: true,

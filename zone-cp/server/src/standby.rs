@@ -78,7 +78,7 @@ pub async fn turn(host: &Host, ports: &[SocketAddr], serving: ReadinessGuard) ->
                 return Ok(serving.unwrap_or_else(|| host.readiness.guard("servers")));
             }
             Ok(_) => {}
-            Err(error) => debug!(%error, "this node leads, and cannot read yet"),
+            Err(error) => debug!(%error, "this node is the leader, but cannot read yet"),
         }
         ensure!(
             backoff.wait(&host.tasks.cancel_token()).await,
@@ -100,11 +100,11 @@ async fn vote(store: &Store) {
                     instead_of: None,
                 };
                 match store.change_members(wanted, Deadline::after(VOTE)).await {
-                    Ok(_) => return info!("this node has a vote"),
+                    Ok(_) => return info!("this node is a voter"),
                     Err(error) => {
                         let why = error.to_string();
                         if why != told {
-                            info!(why, "this node has no vote yet");
+                            info!(why, "this node is not a voter yet");
                             told = why;
                         }
                     }

@@ -429,9 +429,9 @@ impl Traffic {
             let done = self.archive.save(now, before).await;
             match &done {
                 Err(error) if !has_failed => {
-                    warn!(error = %Chain(error), "the history of calls cannot be saved; the last hour is kept in memory")
+                    warn!(error = %Chain(error), "cannot save the traffic history; the last hour is kept in memory")
                 }
-                Ok(()) if has_failed => info!("the history of calls is saved again"),
+                Ok(()) if has_failed => info!("the traffic history is saved again"),
                 _ => {}
             }
             has_failed = done.is_err();

@@ -35,7 +35,7 @@ const ALLOWED_LINES: [Allowed; 5] = [
     },
     Allowed {
         process: "global-",
-        text: "damaged snapshot set aside",
+        text: "moved a damaged snapshot aside",
         reason: "the scenario damaged the snapshot",
     },
     Allowed {

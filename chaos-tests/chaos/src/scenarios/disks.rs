@@ -33,7 +33,7 @@ const MUCH: usize = 400 << 10;
 const ALLOWED_LINES: [Allowed; 9] = [
     Allowed {
         process: "global-",
-        text: "no other member has taken over the lead yet",
+        text: "leadership is not transferred yet",
         reason: "the scenario has its disk take nothing, and another one may have taken over by itself",
     },
     Allowed {

@@ -47,7 +47,7 @@ pub const ALLOWED: [Allowed; 6] = [
     },
     Allowed {
         process: "global-",
-        text: "ursa_store::background: no majority answers this leader: it is muted",
+        text: "ursa_store::background: no majority responds to this leader: it is muted",
         reason: "a leader that the scenario cut off, or whose followers it ended",
     },
     Allowed {

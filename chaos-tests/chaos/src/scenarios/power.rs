@@ -22,7 +22,7 @@ const BUSY: std::ops::Range<u64> = 50..200;
 /// The warning of a node that finds a partly written entry at the end of its log.
 const TORN: Allowed = Allowed {
     process: "global-",
-    text: "WARN ursa_store::log::recover: torn tail of the log: cut",
+    text: "WARN ursa_store::log::recover: truncated the torn tail of the log",
     reason: "the power went while it was written",
 };
 /// Range of the random delay before the power is cut, in milliseconds.

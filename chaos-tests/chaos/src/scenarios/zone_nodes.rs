@@ -36,7 +36,7 @@ const ALLOWED: [Allowed; 2] = [
     },
     Allowed {
         process: "zone-west",
-        text: "no other node has taken over the lead",
+        text: "leadership transfer failed",
         reason: "the node ends because another one leads already",
     },
 ];

@@ -390,7 +390,7 @@ async fn remove(files: PathBuf) {
         Ok(Ok(files)) => {
             info!(folder = %files.display(), "observed state was moved to the local database: the old files are removed")
         }
-        Ok(Err(error)) => warn!(%error, "the files of what an earlier version had observed cannot be removed"),
-        Err(error) => warn!(%error, "the files of what an earlier version had observed cannot be removed"),
+        Ok(Err(error)) => warn!(%error, "cannot remove the observed state files of an earlier version"),
+        Err(error) => warn!(%error, "cannot remove the observed state files of an earlier version"),
     }
 }

@@ -91,7 +91,7 @@ impl Service for Server {
             let span = info_span!("observed-to-peer", raft_node = node);
             async move {
                 let reason = stream_state(&group, node, &readable, &tx, &cancel).await;
-                info!(reason, "the stream ends");
+                info!(reason, "closing the stream of observed state");
                 let _ = tx.try_send(Err(Status::unavailable(reason)));
             }
             .instrument(span)

@@ -247,8 +247,8 @@ impl Faults {
             }
             match application.fault {
                 same if same == before => {}
-                Some(fault) => info!(inbound, %address, ?fault, "the application takes no connections"),
-                None => info!(inbound, %address, "the application takes connections again"),
+                Some(fault) => info!(inbound, %address, ?fault, "the application accepts no connections"),
+                None => info!(inbound, %address, "the application accepts connections again"),
             }
             Some((inbound.clone(), application.fault?))
         });

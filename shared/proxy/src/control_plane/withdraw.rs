@@ -126,7 +126,7 @@ impl Client {
                     Ok(Err(failure)) => last = Chain(&failure).to_string(),
                     Err(late) => last = late.to_string(),
                 }
-                debug!(%control_plane, error = last, "not withdrawn yet");
+                debug!(%control_plane, error = last, "the proxy is not withdrawn from the endpoints yet");
                 if deadline.has_passed() {
                     return Withdrawn::Failed(last);
                 }

@@ -44,7 +44,7 @@ pub async fn end(work_dir: &Path, node: &str, grace: Duration) {
         .map(|(pid, _)| pid)
         .collect();
     for pid in found {
-        warn!(%pid, "an Envoy of an earlier run of this proxy is still there and keeps its ports: ending it");
+        warn!(%pid, "a leftover Envoy of this proxy still holds its ports: terminating it");
         stop(pid, grace).await;
     }
 }
@@ -63,7 +63,7 @@ async fn stop(pid: Pid, grace: Duration) {
         match kill(pid, signal) {
             Ok(()) => {}
             Err(Errno::ESRCH) => return,
-            Err(error) => return warn!(%pid, %error, "it cannot be ended from here: end it as its user, with `kill {pid}`"),
+            Err(error) => return warn!(%pid, %error, "cannot terminate the leftover Envoy: run `kill {pid}` as its user"),
         }
         if within(grace, gone(pid)).await.is_ok() {
             return info!(%pid, %signal, "the leftover Envoy has exited");

@@ -140,7 +140,7 @@ impl Pusher<'_> {
                     if let Some(repeated) = self.log_limit.pass(&format!("{name}\n{reason}")) {
                         warn!(
                             collector = name,
-                            reason, repeated, "metrics did not arrive; the next push is at the usual time"
+                            reason, repeated, "cannot push metrics; trying again at the next interval"
                         );
                     }
                 }

@@ -84,7 +84,7 @@ async fn answer(stream: UnixStream, collector: Arc<Collector>) {
         .serve_connection(TokioIo::new(stream), service)
         .await;
     if let Err(error) = served {
-        debug!(%error, "a request for metrics broke off");
+        debug!(%error, "a metrics request was aborted");
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response {
     match serde_json::to_vec(body) {
         Ok(bytes) => (status, [(header::CONTENT_TYPE, "application/json")], bytes).into_response(),
         Err(error) => {
-            error!(%error, "an answer cannot be written as JSON");
+            error!(%error, "cannot serialize a response as JSON");
             Error::internal("Internal error").into_response()
         }
     }

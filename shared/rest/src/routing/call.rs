@@ -93,7 +93,7 @@ pub struct Call {
 impl Call {
     pub(crate) async fn new(shared: Arc<Shared>, operation: &Operation, mut parts: Parts) -> Result<Self, Error> {
         let Some(context) = parts.extensions.remove::<Context>() else {
-            error!("a route was reached without passing the gate");
+            error!("a request bypassed the authentication middleware");
             return Err(Error::internal("Internal error"));
         };
         let params = RawPathParams::from_request_parts(&mut parts, &())

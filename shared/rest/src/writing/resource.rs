@@ -249,7 +249,7 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     if kind == Kind::Mesh && existing.is_none() {
         let skip = stored.spec::<Mesh>().map(|m| m.skip_creating_initial_policies).unwrap_or_default();
         let more = defaults::of_mesh(&api.site, catalog, name, &skip).await.map_err(|error| {
-            tracing::error!(mesh = name, error = %ursa_runtime::error::Chain(&error), "cannot make the default resources of a mesh");
+            tracing::error!(mesh = name, error = %ursa_runtime::error::Chain(&error), "cannot create the default resources of a mesh");
             Error::internal(title)
         })?;
         ops.extend(more);

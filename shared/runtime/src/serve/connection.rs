@@ -180,7 +180,7 @@ where
             () = first_request.passed(), if waiting_for_first => {
                 waiting_for_first = false;
                 if seen.load(Ordering::Relaxed) { continue }
-                return debug!(%addr, "no request in time");
+                return debug!(%addr, "timed out waiting for a request");
             }
             ended = connection.as_mut() => ended,
         };

@@ -75,7 +75,7 @@ fn load_folder(dir: &Path, sans: &[String], now: OffsetDateTime) -> Result<Loade
     if !ca_key.exists() {
         return Err(Error::CannotRenew { reason, ca_key });
     }
-    tracing::info!(dir = %dir.display(), reason, "making a server certificate");
+    tracing::info!(dir = %dir.display(), reason, "generating a server certificate");
     make_server(&ca_pem, &read_pem(&ca_key)?, &cert, &key, wanted, now)?;
     let loaded = parse((&cert, &read_pem(&cert)?), (&key, &read_pem(&key)?), Some(ca_pem))?;
     match why_renew(&loaded, &[], now) {

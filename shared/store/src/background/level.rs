@@ -96,7 +96,7 @@ impl Store {
             return Ok(now);
         };
         self.submit(&Command::RaiseFeatureLevel { level: next }).await?;
-        tracing::info!(from = now, to = next, "the group has gone to the next feature level");
+        tracing::info!(from = now, to = next, "raised the Raft group's feature level");
         Ok(self.feature_level())
     }
 }

@@ -88,7 +88,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
             Action::Nothing => {}
             Action::Mute if defects::on(Defect::DeafLeaderTalks) => {}
             Action::Mute => {
-                tracing::warn!(target: "ursa_store::background", "no majority answers this leader: it is muted, so that the others can elect another one");
+                tracing::warn!(target: "ursa_store::background", "no majority responds to this leader: it is muted, so that the others can elect another one");
                 shared.muted.store(true, Ordering::Release);
                 (calls, answered) = (FuturesUnordered::new(), 0);
                 if let (Some(term), Some(next)) = (found.leads, found.next) {
@@ -102,7 +102,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
             }
             Action::Probe => {}
             Action::Unmute => {
-                tracing::info!(target: "ursa_store::background", term = found.leads, "another member leads, or a majority answers: this node is no longer muted");
+                tracing::info!(target: "ursa_store::background", term = found.leads, "another member is the leader, or a majority responds: this node is no longer muted");
                 shared.muted.store(false, Ordering::Release);
                 (calls, answered) = (FuturesUnordered::new(), 0);
             }

@@ -48,7 +48,7 @@ pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: wat
         if let Some(next) = next(&store) {
             tracing::warn!(target: "ursa_store::background", to = next, "the leader's disk refuses writes: transferring leadership");
             if let Err(error) = store.hand_over_to(Some(next), Deadline::after(HAND_OVER)).await {
-                tracing::warn!(target: "ursa_store::background", error = %Chain(&error), "no other member has taken over the lead yet");
+                tracing::warn!(target: "ursa_store::background", error = %Chain(&error), "leadership is not transferred yet");
             }
         } else if !refuses {
             backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);

@@ -22,7 +22,7 @@ impl Local {
         let local = self.clone();
         let compacted = tokio::task::spawn_blocking(move || db::guarded(|| local.compact_if_wasteful(slack.max(MIN_SLACK))));
         if let Ok(Ok(Err(error))) = lease::within(FULL_SCAN_TIMEOUT, compacted).await {
-            tracing::warn!(error = %Chain(&error), "the node's own database cannot be compacted: it will be tried again when it has grown");
+            tracing::warn!(error = %Chain(&error), "cannot compact the local database: trying again when it has grown");
         }
     }
 

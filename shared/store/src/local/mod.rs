@@ -115,7 +115,7 @@ impl Local {
             opening.0.opened.send_replace(true);
         });
         started
-            .inspect_err(|error| tracing::warn!(%error, "no events are kept: their database has no thread"))
+            .inspect_err(|error| tracing::warn!(%error, "events are not stored: cannot start the local database's thread"))
             .ok()
             .map(|_| local)
     }
@@ -143,7 +143,7 @@ impl Local {
                     *state = State::Open(db);
                 }
             }
-            Err(error) => tracing::warn!(error = %Chain(&error), "no events are kept until their database can be opened"),
+            Err(error) => tracing::warn!(error = %Chain(&error), "events are not stored until the local database can be opened"),
         }
     }
 
@@ -198,7 +198,7 @@ impl Local {
             Ok(Err(_)) => "it did not answer in time".to_owned(),
             Err(error) => error.to_string(),
         };
-        tracing::warn!(path = %path.display(), error = problem, "the node's own database cannot be read: its events and the observed state are dropped");
+        tracing::warn!(path = %path.display(), error = problem, "cannot read the local database: its events and the observed state are dropped");
         Ok(None)
     }
 
@@ -208,7 +208,7 @@ impl Local {
             Ok(db) => Ok(Some(db)),
             Err(error) if is_full(&error) => Err(error),
             Err(error) => {
-                tracing::warn!(path = %path.display(), error = %Chain(&error), "the node's own database is damaged: only what is intact of it is kept");
+                tracing::warn!(path = %path.display(), error = %Chain(&error), "the local database is damaged: only its intact records are kept");
                 Ok(None)
             }
         }
@@ -348,7 +348,7 @@ impl Local {
             local.begin(&marks::boot_id());
         });
         if lease::within(FULL_SCAN_TIMEOUT, mended).await.is_err() {
-            tracing::warn!("no events are kept until their database can be opened: it took too long");
+            tracing::warn!("events are not stored: opening the local database timed out");
         }
     }
 
@@ -406,7 +406,7 @@ impl Local {
                 *state = State::Open(db);
             }
             Err(error) => {
-                tracing::warn!(error = %Chain(&error), "the node's own database cannot be re-encrypted: its events and the observed state are dropped");
+                tracing::warn!(error = %Chain(&error), "cannot re-encrypt the local database: its events and the observed state are dropped");
                 self.0.emptied.fetch_add(1, Ordering::AcqRel);
                 marks::wipe(dir, &marks::boot_id())?;
                 *state = State::Open(Db::open(&marks::next(dir), keys)?);
@@ -432,7 +432,7 @@ impl Local {
         };
         tracing::warn!(
             error = problem,
-            "the node's own database was not closed in order: its events may be gone at the next start"
+            "the local database was not closed cleanly: its events may be lost at the next start"
         );
     }
 

@@ -164,7 +164,7 @@ fn remove_leftovers(disk: &dyn Disk, dir: &Path, numbers: &[u64], first_needed: 
     for seq in numbers.iter().filter(|seq| **seq < first_needed) {
         let path = segment::path(dir, *seq);
         if let Err(error) = disk.remove(&path) {
-            tracing::warn!(path = %path.display(), %error, "cannot remove an old part of the log");
+            tracing::warn!(path = %path.display(), %error, "cannot remove an old log segment");
         }
     }
 }
@@ -181,7 +181,7 @@ impl<E: Item> Scan<'_, E> {
             let file = self.disk.open(&path).map_err(failed("open", &path))?;
             let bytes = disk::read_all(&*file, MAX_FILE).map_err(failed("read", &path))?;
             if seq == newest && is_incomplete(&bytes, seq) && (last.is_some() || seq == 1) {
-                tracing::warn!(path = %path.display(), bytes = bytes.len(), "removed a part of the log whose creation was interrupted");
+                tracing::warn!(path = %path.display(), bytes = bytes.len(), "removed a log segment whose creation was interrupted");
                 self.disk.remove(&path).map_err(failed("remove", &path))?;
                 self.disk.sync_dir(self.dir).map_err(failed("sync", self.dir))?;
                 numbers.pop();
@@ -296,7 +296,7 @@ impl<E: Item> Scan<'_, E> {
                         ));
                     }
                     if bytes.iter().skip(at).any(|byte| *byte != 0) {
-                        tracing::warn!(path = %path.display(), offset = at, bytes = bytes.len() - at, reason, "torn tail of the log: cut");
+                        tracing::warn!(path = %path.display(), offset = at, bytes = bytes.len() - at, reason, "truncated the torn tail of the log");
                     }
                     break;
                 }

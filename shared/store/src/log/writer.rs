@@ -421,7 +421,7 @@ impl<E: Item> Writer<E> {
         for seq in old {
             let path = segment::path(&self.dir, seq);
             if let Err(error) = self.disk.remove(&path) {
-                tracing::warn!(path = %path.display(), %error, "cannot remove an old part of the log");
+                tracing::warn!(path = %path.display(), %error, "cannot remove an old log segment");
                 return;
             }
             self.newest_in.remove(&seq);

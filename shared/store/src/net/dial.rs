@@ -72,7 +72,7 @@ impl Dialer {
     pub(super) fn moved(&self, node: u64, address: &str) {
         let known = self.addresses.read().get(&node).is_some_and(|known| known == address);
         if !known && !self.detours.contains_key(&node) {
-            tracing::info!(peer = node, address, "a member has another address from now on");
+            tracing::info!(peer = node, address, "a member's address has changed");
             self.addresses.write().insert(node, address.to_owned());
         }
     }
@@ -95,7 +95,7 @@ impl Dialer {
         let mut states = self.states.lock();
         let state = states.entry(node).or_default();
         if state.problem.take().is_some() && std::mem::take(&mut state.told) {
-            tracing::info!(peer = node, "the member answers normally");
+            tracing::info!(peer = node, "the member responds normally");
         }
         state.unreachable = None;
         state.answered = Some(Instant::now());

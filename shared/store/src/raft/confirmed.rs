@@ -216,7 +216,7 @@ impl Confirmed {
         match written {
             Ok(()) => self.failed.store(false, Ordering::Relaxed),
             Err(error) if !self.failed.swap(true, Ordering::Relaxed) => {
-                tracing::warn!(path = %self.path.display(), %error, "cannot note the end of the log: if the log is cut short, that might not be noticed");
+                tracing::warn!(path = %self.path.display(), %error, "cannot record the last log index: a truncated log might go undetected");
             }
             Err(_) => {}
         }

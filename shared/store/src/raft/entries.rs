@@ -127,7 +127,7 @@ impl RaftLogStorage<TypeConfig> for Entries {
             match disk::run(&*self.disk, move || confirmed.lower(to)).await {
                 Ok(()) => break,
                 // Retry instead of returning the error, which would stop the Raft core. The log could not be written now anyway.
-                Err(error) if disk::is_refusal(&error) => tracing::warn!(%error, "the log cannot be cut yet"),
+                Err(error) if disk::is_refusal(&error) => tracing::warn!(%error, "cannot truncate the log yet"),
                 Err(error) => return Err(error),
             }
             tokio::select! {

@@ -161,7 +161,7 @@ impl Machine {
         let (mut backoff, ended) = (Backoff::new(NO_SPACE.0, NO_SPACE.1), self.ended.token());
         loop {
             match self.noted.rise(level).await {
-                Err(error) if disk::is_refusal(&error) => tracing::warn!(%error, level, "the feature level cannot be noted yet"),
+                Err(error) if disk::is_refusal(&error) => tracing::warn!(%error, level, "cannot record the feature level yet"),
                 done => return done,
             }
             if !backoff.wait(&ended).await {

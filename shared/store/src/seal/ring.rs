@@ -326,7 +326,7 @@ fn make_own(disk: &dyn Disk, path: &Path) -> Result<Kek, Error> {
     })?;
     tracing::info!(
         path = %path.display(), kek = kek.id(),
-        "a key-encryption key was made: keep a copy of it elsewhere, or give this node one from elsewhere with encryption.key_file"
+        "generated a key-encryption key: keep a copy of it elsewhere, or provide your own with encryption.key_file"
     );
     Ok(kek)
 }

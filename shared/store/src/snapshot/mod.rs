@@ -237,7 +237,7 @@ impl Snapshots {
                     known.push((meta, path));
                 }
                 Err(error) if error.is_damage() => {
-                    tracing::error!(error = %ursa_runtime::error::Chain(&error), "damaged snapshot set aside, an older one and the log take its place");
+                    tracing::error!(error = %ursa_runtime::error::Chain(&error), "moved a damaged snapshot aside; using an older one and the log");
                     let mut aside = path.clone().into_os_string();
                     aside.push(DAMAGED);
                     disk.rename(&path, Path::new(&aside))

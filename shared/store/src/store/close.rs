@@ -42,7 +42,7 @@ impl Store {
                         match lease::within(CORE_ENDS, &mut core).await {
                             Ok(ended) => ended,
                             Err(_) => {
-                                tracing::warn!("the core of the store waits for the disk: not waiting for it any longer");
+                                tracing::warn!("the Raft core is blocked on the disk: not waiting for it any longer");
                                 Ok(())
                             }
                         }
@@ -61,7 +61,7 @@ impl Store {
                 Ok(())
             });
             if let Err(error) = settled.await {
-                tracing::debug!(%error, "the note of confirmed entries could not be synced at the end");
+                tracing::debug!(%error, "cannot sync the file of confirmed entries at shutdown");
             }
             // Close the log last, because that also releases the lock of the data folder.
             self.inner

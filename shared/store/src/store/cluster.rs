@@ -116,14 +116,14 @@ impl Store {
             let voters: Vec<u64> = inner.raft.voter_ids().collect();
             let grows = voters == [inner.config.node_id];
             if grows && cluster.members.len() > 1 {
-                tracing::info!("this node is a group of one, which grows as soon as all configured members are there");
+                tracing::info!("this node is a single-node Raft group, which grows when all configured members are reachable");
             // Warn only about configured members that are not voters. A voter that is missing from the configuration is fine, because the
             // Raft log records all members.
             } else if !voters.is_empty() && cluster.members.keys().any(|id| !voters.contains(id)) {
                 tracing::warn!(
                     group = ?voters,
                     configured = ?cluster.members.keys().collect::<Vec<_>>(),
-                    "the configured members are not those of the group; using the membership in the Raft log"
+                    "the configured members differ from the Raft group's; using the membership in the Raft log"
                 );
             }
         }
@@ -294,7 +294,7 @@ impl Store {
                     tried.clear();
                     continue;
                 };
-                tracing::info!(to = next, "handing over the lead");
+                tracing::info!(to = next, "transferring leadership");
                 let begun = self.inner.raft.trigger().transfer_leader(next).await;
                 begun.map_err(|fatal| Error::Stopped(self.died(&fatal)))?;
                 tried.push(next);

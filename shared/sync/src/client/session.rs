@@ -289,7 +289,7 @@ fn observe_down(client: &KdsClient, report: &receiver::Report) {
             deletions: PendingDeletions { keys, wait, .. },
         } => {
             if !keys.is_empty() {
-                warn!(zone, type_url = %kind, resources = ?keys, until = ?wait, "the global's first set lacks resources that it had; their deletion is pending: see /held-removals");
+                warn!(zone, type_url = %kind, resources = ?keys, until = ?wait, "the global's initial sync lacks resources that it had; their deletion is pending: see /held-removals");
             }
             metrics
                 .deletions
@@ -298,7 +298,11 @@ fn observe_down(client: &KdsClient, report: &receiver::Report) {
         }
         receiver::Report::Rewritten(_) | receiver::Report::UpTo(_) => {}
         receiver::Report::Resumed(at) => {
-            tracing::info!(zone, revision = at.revision, "the global resumes from what this zone has");
+            tracing::info!(
+                zone,
+                revision = at.revision,
+                "the global resumes the sync from this zone's revision"
+            );
             metrics.resumed.inc();
         }
         receiver::Report::Differs { kind, repair } => {
@@ -406,12 +410,12 @@ async fn up(session: &Session<'_>) -> String {
         }
         sender::Report::Acked { .. } | sender::Report::Refusing { .. } | sender::Report::SentUpTo(_) => {}
         sender::Report::AskedAgain { kind } => {
-            warn!(zone, type_url = %kind, "the global's content of this type differs: sending the complete set");
+            warn!(zone, type_url = %kind, "the global's copy of this type differs: sending a full sync");
             metrics.differences.get_or_create(&Metrics::kind(zone, kind)).inc();
         }
         sender::Report::Unknown { type_url } => tracing::debug!(type_url, "the global asks for a type that is not synced here"),
         sender::Report::TooLarge { kind, bytes } => {
-            tracing::error!(zone, type_url = %kind, bytes, limit = sender::STOCK_BYTES, "the global gets none of this type: a stock global takes a first set only in one message, and this one is too large");
+            tracing::error!(zone, type_url = %kind, bytes, limit = sender::STOCK_BYTES, "cannot sync this type to the global: the initial response exceeds Kuma's message limit");
             metrics.too_large.get_or_create(&Metrics::kind(zone, kind)).inc();
         }
     };

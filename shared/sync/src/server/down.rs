@@ -68,7 +68,7 @@ pub(super) async fn run(
 
 /// Sends the stream's final status to the peer. The status is dropped if the send queue is full or closed.
 pub(super) async fn finish<T>(tx: &mpsc::Sender<Result<T, Status>>, status: Status) {
-    info!(code = ?status.code(), error = status.message(), "the stream ends");
+    info!(code = ?status.code(), error = status.message(), "closing the zone's sync stream");
     // A peer that no longer reads is disconnected without a status.
     let _ = tx.try_send(Err(status));
 }
@@ -97,7 +97,7 @@ async fn serve(
             "zone {zone} runs Kuma 2, and Ursa's Meshes would switch its `mtls` off. If its proxies do not depend on that field, \
              add the label `{label}: {value}` with `ursactl edit zone {zone}`. Otherwise move the zone with `ursactl migrate`"
         );
-        warn!(error = why, "the zone gets no resources");
+        warn!(error = why, "cannot send resources to the zone");
         return Status::failed_precondition(why);
     }
     let class = Class::ToZones {
@@ -171,7 +171,7 @@ pub(super) async fn ensure_zone(inner: &Inner, caller: &Caller) -> Result<(), St
         owner: None,
         expect: Expect::Absent,
     });
-    info!("first contact: making the Zone");
+    info!("first connection of this zone: creating its Zone resource");
     let cancel = inner.parts.tasks.cancel_token();
     let set = storing::changeset(vec![op], "");
     storing::propose(inner.parts.sink.as_ref(), &set, &cancel, None)
@@ -236,12 +236,12 @@ impl<'a> Connected<'a> {
             }
             Report::StoredUpTo(at) => self.inner.update_progress(zone, |p| p.stored = Some(at)),
             Report::AskedAgain { kind } => {
-                warn!(type_url = %kind, "the zone's content of this type differs: sending the complete set");
+                warn!(type_url = %kind, "the zone's copy of this type differs: sending a full sync");
                 metrics.differences.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
             }
             Report::Unknown { type_url } => tracing::debug!(type_url, "asked for a type that is not synced here"),
             Report::TooLarge { kind, bytes } => {
-                tracing::error!(type_url = %kind, bytes, limit = STOCK_BYTES, "the zone gets none of this type: a stock zone takes a first set only in one message, and this one is too large");
+                tracing::error!(type_url = %kind, bytes, limit = STOCK_BYTES, "cannot sync this type to the zone: the initial response exceeds Kuma's message limit");
                 metrics.too_large.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
             }
         }

@@ -127,7 +127,7 @@ impl Gate {
         loop {
             let silence = self.quorum.since_contact();
             if silence >= END_AFTER && !ended {
-                tracing::warn!(?silence, "no contact with a quorum: the streams of all zones are ended");
+                tracing::warn!(?silence, "no contact with a quorum: closing the streams of all zones");
                 self.state.send_modify(|(ends, _)| *ends += 1);
             }
             ended = silence >= END_AFTER;

@@ -79,7 +79,7 @@ async fn serve(
             .map_err(|_| Status::unavailable("the zone's earlier connection is still storing"))?;
         let elsewhere = join_all(claim.remote_predecessors.iter().map(CancellationToken::cancelled));
         if within(REMOTE_PREDECESSOR, elsewhere).await.is_err() {
-            warn!("the node of the zone's earlier connection did not confirm that it closed; going on");
+            warn!("the node of the zone's earlier connection did not confirm that it closed; continuing");
         }
         storing::barrier(inner.parts.sink.as_ref(), &inner.parts.tasks.cancel_token()).await?;
         down::ensure_zone(inner, caller).await?;
@@ -181,7 +181,7 @@ fn observe(inner: &Inner, zone: &ZoneName, report: Report) {
             deletions: PendingDeletions { keys, wait, .. },
         } => {
             if !keys.is_empty() {
-                warn!(type_url = %kind, resources = ?keys, until = ?wait, "the zone's first set lacks resources that it had; their deletion is pending: see /held-removals");
+                warn!(type_url = %kind, resources = ?keys, until = ?wait, "the zone's initial sync lacks resources that it had; their deletion is pending: see /held-removals");
             }
             metrics
                 .deletions

@@ -96,7 +96,7 @@ fn generate(
     let failed = |why: ursa_pki::ca::Error| Failure::provider(why.to_string());
     let made = CertificateAuthority::generate(domain, now).map_err(failed)?;
     let ca = CertificateAuthority::load(&made.cert_pem, &made.key_pem).map_err(failed)?;
-    info!(mesh = %mesh.mesh, identity = identity.resource.name(), trust_domain = %domain, "certificate authority made");
+    info!(mesh = %mesh.mesh, identity = identity.resource.name(), trust_domain = %domain, "generated a certificate authority");
     ops.extend(store(world, identity, &made));
     ops.extend(publish(world, mesh, identity, &ca));
     let taken = name_taken(&mesh.trusts, identity).filter(|_| identity.spec.creates_trust());

@@ -69,14 +69,14 @@ impl HdsServer {
                     info!(%proxy, peer = peer.map(tracing::field::display), "health report ignored: it comes from another host than the proxy's stream");
                 }
                 (Some(true), Some(false)) => {
-                    info!(%proxy, "its Envoy fails its own health check: it drains");
+                    info!(%proxy, "the proxy's Envoy fails its own health check: treating it as draining");
                     self.registrar.drain(&key, None).await?;
                     live = Some(false);
                 }
                 (None | Some(false), Some(true)) => {
                     let given = self.connections.now().get(&proxy).and_then(|c| c.new.given.as_ref()?.value());
                     if self.registrar.recover(&key, given.as_ref()).await? {
-                        info!(%proxy, "its Envoy is live again");
+                        info!(%proxy, "the proxy's Envoy is live again");
                     }
                     live = Some(true);
                 }

@@ -43,7 +43,7 @@ impl Relay {
                 listen(listener, port, store, connections, cancel)
             });
         }
-        info!(?addresses, "connections are passed on to the active node");
+        info!(?addresses, "forwarding connections to the active node");
         Ok(Self(tasks))
     }
 

@@ -106,10 +106,10 @@ impl Exporter {
                 Err(reason) if problem.as_ref() != Some(reason) => {
                     warn!(
                         collector,
-                        reason, "the calls did not reach the collector in traffic.otlp.endpoint; they are sent again at each interval"
+                        reason, "cannot export traffic metrics to traffic.otlp.endpoint; trying again at each interval"
                     );
                 }
-                Ok(()) if problem.is_some() => info!(collector, "the calls reach the collector again"),
+                Ok(()) if problem.is_some() => info!(collector, "traffic metrics reach the collector again"),
                 _ => {}
             }
             problem = sent.err();

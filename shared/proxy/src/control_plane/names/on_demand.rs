@@ -143,7 +143,7 @@ async fn set_runtime(phases: &watch::Receiver<Phase>, key: &str, value: &str) {
     if let Phase::Running(admin) = phase
         && let Err(error) = admin.set_runtime(key, value).await
     {
-        debug!(error = %Chain(&error), "Envoy takes no runtime value; it needs none unless it gets its destinations on demand");
+        debug!(error = %Chain(&error), "cannot set Envoy's runtime value; it is needed only for on-demand destinations");
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) async fn run(peers: &Peers, token: &str, cancel: &CancellationToken) 
                 .await;
             match answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::Refused)) {
                 Ok(MemberAnswer::Joined) => {
-                    tracing::info!(node = peers.node_id(), "this node was let into the group");
+                    tracing::info!(node = peers.node_id(), "this node has joined the Raft group");
                     return Ok(true);
                 }
                 Ok(MemberAnswer::Objected {

@@ -197,7 +197,7 @@ impl Store {
             self.keep_ledger(&ledger).await?;
         }
         members::change(&self.inner.raft, Step::AddLearner(node, MemberAddress::at(&address)), deadline).await?;
-        tracing::info!(peer = node, address, "a node has joined, without a vote so far");
+        tracing::info!(peer = node, address, "a node has joined as a learner");
         Ok(())
     }
 

@@ -142,13 +142,13 @@ impl<'a> StreamTask<'a> {
                 request = requests.message() => match request {
                     Ok(Some(request)) => self.request(request).await?,
                     Ok(None) => {
-                        info!("proxy left");
+                        info!("proxy disconnected");
                         return Ok(Left::Orderly("the proxy left"));
                     }
                     // An Envoy that shuts down closes the connection without ending the stream, which looks like an error. If the proxy
                     // drained or announced its stop before, the shutdown was intended.
                     Err(_) if self.drained() || self.registration.has_announced_stop() => {
-                        info!("proxy left");
+                        info!("proxy disconnected");
                         return Ok(Left::Orderly("the proxy left after its drain"));
                     }
                     Err(status) => {
