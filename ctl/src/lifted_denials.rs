@@ -1,4 +1,4 @@
-//! Says when `apply` lifts a denial. A denial may be the answer to an emergency, so a pipeline must not undo it in silence.
+//! Says when `apply` or `rollback` lifts a denial. A denial may be the answer to an emergency, so a pipeline must not undo it in silence.
 use serde_json::Value;
 use ursa_diagnosis::listed;
 use ursa_model::Kind;

@@ -122,7 +122,12 @@ impl Config {
     /// # Errors
     /// A file would stop the start.
     pub fn check_files(&self) -> anyhow::Result<()> {
-        check::run(&self.node_settings(), &self.login, self.notifications.check_files())
+        let addresses = check::distinct_addresses(("api.address", self.api.address), ("kds.address", self.kds.address));
+        check::run(
+            &self.node_settings(),
+            &self.login,
+            [addresses].into_iter().chain(self.notifications.check_files()),
+        )
     }
 
     /// Checks the configuration, and reports all problems together.
@@ -178,6 +183,8 @@ mod tests {
             }))
         };
         assert_eq!(with(["server.crt", "server.key", "ca.crt", "key"].map(path)), "");
+        let address = json!({"address": "127.0.0.1:5682"});
+        assert!(check(json!({"api": address, "kds": address})).contains("give each its own port"));
         for file in ["missing", "text"] {
             let error = with([file; 4].map(path));
             for setting in [

@@ -30,6 +30,8 @@ async fn prune_lifts_a_denial_only_on_request_and_warns() {
     assert!(run("apply --prune --set git -f git").await.0);
     std::fs::remove_file(folder.join("denial.yaml")).unwrap();
 
+    let (is_done, _, printed) = run("rollback 1 meshtrafficpermissions --dry-run").await;
+    assert!(is_done && printed.contains("this lifts a denial"), "{printed}");
     let (is_done, _, printed) = run("apply --prune --set git -f git").await;
     assert!(!is_done && printed.contains("--prune-also Denial"), "{printed}");
     assert!(run("get mtp").await.1.contains("deny-workload-web"));

@@ -2,7 +2,7 @@
 use clap::Args;
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::contexts::Context;
-use ursa_ctl_client::error::{Exit, Result};
+use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_diagnosis::listed;
 use ursa_diagnosis::why::pair::PairPermissions;
 
@@ -115,6 +115,8 @@ impl Allow {
                 "{caller} has its earlier permissions again, which allow only some calls to {service}. To allow all, repeat the command."
             ));
         }
-        change.wait(&mut client, &written, flags, Until::Proxies)
+        change.wait(&mut client, &written, flags, Until::Proxies)?;
+        let shut_out = format!("the permission is stored, but {caller} stays shut out of the mesh: run `ursactl deny {caller} --lift`");
+        (!found.is_shut_out).then_some(()).ok_or_else(|| Error::failed(shut_out))
     }
 }

@@ -2,6 +2,7 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use hyper::Method;
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
@@ -90,17 +91,19 @@ impl Deny {
                 listed(&found.denied_by)
             ));
         }
-        if self.flags.dry_run {
-            return found
-                .denial
-                .iter()
-                .try_for_each(|name| print_step(&(line(&format!("MeshTrafficPermission {name} would be deleted")) + "\n")));
-        }
         let change = PairChange {
             mesh,
             put: &[],
             lifted: &found.denial,
         };
+        if self.flags.dry_run {
+            client.call(Method::POST, "/changesets?dryRun=true", Some(&change.body()))?;
+            let mut lines = found
+                .denial
+                .iter()
+                .map(|name| line(&format!("MeshTrafficPermission {name} would be deleted")));
+            return lines.try_for_each(|line| print_step(&(line + "\n")));
+        }
         let written = change.write(client, "")?;
         change.wait(client, &written, &self.flags, Until::Proxies)
     }

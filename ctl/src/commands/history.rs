@@ -11,9 +11,10 @@ use crate::access::InMesh;
 use crate::difference;
 use crate::durations::age;
 use crate::kinds::{Kinds, part};
+use crate::lifted_denials;
 use crate::resource::written;
 use crate::table::{Cell, Table};
-use crate::terminal::{Paint, confirm, note, print, print_step, safe, width};
+use crate::terminal::{Paint, confirm, note, print, print_step, safe, warn, width};
 use crate::wait::Wait;
 
 /// Maximum number of resources that one row lists.
@@ -135,6 +136,10 @@ impl Rollback {
             shown += &difference::lines(before.as_ref(), after.as_ref(), paint)?;
         }
         print_step(&shown)?;
+        let lifted = changes
+            .iter()
+            .filter_map(|one| lifted_denials::warning(one.before.as_ref()?, one.after.as_ref()));
+        lifted.for_each(|warning| warn(&warning));
         for skipped in &plan.skipped {
             note(&format!("{} stays as it is: {}", skipped.resource, skipped.reason));
         }

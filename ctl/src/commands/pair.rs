@@ -70,15 +70,16 @@ pub(crate) struct PairChange<'a> {
 }
 
 impl PairChange<'_> {
+    /// Returns the body of the changeset.
+    pub(crate) fn body(&self) -> Value {
+        let reference = |name: &String| json!({"type": Kind::MeshTrafficPermission.name(), "mesh": self.mesh, "name": name});
+        json!({"put": self.put, "delete": Value::from_iter(self.lifted.iter().map(reference))})
+    }
+
     /// Writes the change in one revision. Prints a line for each policy; `effect` ends the lines of those that are written.
     pub(crate) fn write(&self, client: &mut Client, effect: &str) -> Result<Answer> {
         let kind = Kind::MeshTrafficPermission.name();
-        let delete = Value::from_iter(
-            self.lifted
-                .iter()
-                .map(|name| json!({"type": kind, "mesh": self.mesh, "name": name})),
-        );
-        let written = client.call(Method::POST, "/changesets", Some(&json!({"put": self.put, "delete": delete})))?;
+        let written = client.call(Method::POST, "/changesets", Some(&self.body()))?;
         super::apply::warnings(&written.body);
         let lifted = self
             .lifted

@@ -165,10 +165,18 @@ fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &Port) -> (Vec<Ser
             wanted if wanted.contains(ENDPOINT_OF) => "Its Service has no selector: list a ready Pod in its EndpointSlice".to_owned(),
             wanted => format!("Start one whose Dataplane has {wanted}; `ursactl events --warnings` says if one was refused"),
         };
-        return (
-            Vec::new(),
-            vec![Finding::failed(Step::Proxies, format!("{title} has no proxy"), advice)],
-        );
+        // A lost proxy may still serve its callers. Their newest calls decide.
+        let is_behind_it = |proxy: &Parsed<Dataplane>| {
+            let mut services = target.member.iter().map(|(service, _)| service);
+            services.any(|service| is_behind(&service.resource, &service.spec.selector, &proxy.resource))
+        };
+        let lost = state.lost.iter().find(|(proxy, _)| is_behind_it(proxy));
+        let since = lost.map(|(proxy, time)| format!(": {} is lost since {}", proxy.resource.display_name(), time.rfc3339()));
+        let finding = Finding {
+            is_only_disconnected: lost.is_some(),
+            ..Finding::failed(Step::Proxies, format!("{title} has no proxy{}", since.unwrap_or_default()), advice)
+        };
+        return (Vec::new(), vec![finding]);
     }
     let connections = target.proxies.iter().map(|proxy| (proxy, state.connection(&proxy.resource)));
     let (offline, present): (Vec<_>, Vec<_>) = connections.partition(|(_, connection)| matches!(connection, Connection::Offline(_)));

@@ -71,6 +71,8 @@ pub struct PairPermissions {
     pub denial: BTreeSet<String>,
     /// Whether the permissions allow only some of these calls once the denial is lifted, so that `items` would allow more than before.
     pub widens: bool,
+    /// Whether `ursactl deny` has shut the caller out of the whole mesh.
+    pub is_shut_out: bool,
     /// The caller and the service with their namespaces, as arguments of the command.
     pub full_names: String,
     pub warnings: BTreeSet<String>,
@@ -227,6 +229,7 @@ impl Pair {
         let denial = DenialName::new(&caller, &name.to_string());
         found.denial = denial.stored(state);
         found.widens = !found.denial.is_empty() && denial::is_partly_allowed(state, &selections, &ids);
+        found.is_shut_out = !DenialName::new(&caller, "").stored(state).is_empty();
         found.full_names = denial.arguments;
         Ok(())
     }
@@ -335,6 +338,13 @@ impl Pair {
         let mut policy = json!({"type": Kind::MeshTrafficPermission.name(), "mesh": state.mesh, "name": name,
             "spec": {"targetRef": target, "rules": [{"default": {list: entries}}]}});
         state.label_origin(&mut policy);
+        // Keep the labels that say whose policy this is, so that its team and its `apply --prune` still manage it.
+        let key = ResourceKey::new(Kind::MeshTrafficPermission, state.mesh, name).ok();
+        let labels = key.and_then(|key| Some(state.catalog.get(&key)?.labels.clone()));
+        let is_owner = |key: &str| key == "ursa.io/set" || !(key.contains("kuma.io/") || key.contains("ursa.io/"));
+        for (key, value) in labels.iter().flatten().filter(|(key, _)| is_owner(key)) {
+            policy["labels"][key] = json!(value);
+        }
         policy
     }
 }

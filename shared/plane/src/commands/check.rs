@@ -1,6 +1,6 @@
 //! `run --check`: reads the files that a configuration names, as the start of a control plane does. It writes nothing and opens no port.
 
-use std::{fs::File, path::Path};
+use std::{fs::File, net::SocketAddr, path::Path};
 
 use anyhow::{Context, Result};
 use ursa_rest::oidc::Provider;
@@ -36,7 +36,19 @@ pub fn run(node: &NodeSettings, login: &Login, own: impl IntoIterator<Item = Res
     }
     problems.into_result()?;
     println!("The configuration can be used.");
-    eprintln!("Not checked: whether the ports are free, the stored data opens, and other servers answer.");
+    eprintln!("Not checked: whether the ports are free, the stored data opens, other servers answer, and peers accept the certificates.");
+    Ok(())
+}
+
+/// Checks that two servers of one program have different addresses. Each comes with the name of its setting.
+///
+/// # Errors
+/// The addresses are equal, and name a port.
+pub fn distinct_addresses((setting, address): (&str, SocketAddr), (other_setting, other): (&str, SocketAddr)) -> Result<()> {
+    anyhow::ensure!(
+        address != other || address.port() == 0,
+        "{setting} and {other_setting} are both {address}: give each its own port"
+    );
     Ok(())
 }
 

@@ -73,6 +73,11 @@ impl Pair {
                 .map(|(name, all)| (name.to_string(), all))?,
         };
         let name = DenialName::new(&caller, &service);
+        let mut proxies = state.proxies.iter().chain(state.lost.iter().map(|(proxy, _)| proxy));
+        if caller.starts_with("spiffe://") && !proxies.any(|proxy| state.spiffe_ids(proxy, state.zone(&proxy.resource)).contains(&caller)) {
+            let warning = format!("no proxy that this control plane knows has exactly the ID {caller}, and the denial matches no other");
+            found.warnings.insert(warning);
+        }
         let is_for_all_zones = !caller.starts_with("spiffe://") && split_zone(&caller).0.is_none();
         for selection in &selections {
             let mut policy = self.policy(state, &name.policy(selection), selection, &ids);

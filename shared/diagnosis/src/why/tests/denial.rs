@@ -217,3 +217,48 @@ fn denial_for_the_mesh_waits_for_every_lost_proxy_but_its_caller() {
     assert_eq!(awaited(&Scope::Resources(denial)), ["db-1"]);
     assert_eq!(awaited(&Scope::All), ["report-1", "db-1"]);
 }
+
+#[test]
+fn allow_keeps_the_owner_labels_of_a_stored_permission() {
+    let mut mesh = Mesh::new();
+    let mut policy = run(&mut mesh, "allow frontend backend").unwrap().items.remove(0);
+    policy["labels"] = json!({"ursa.io/set": "git", "team": "shop", "kuma.io/effect": "shadow"});
+    apply(&mut mesh, &policy);
+    let again = run(&mut mesh, "allow frontend backend").unwrap();
+    assert_eq!(
+        (&again.items[0]["labels"], again.is_shut_out),
+        (&json!({"ursa.io/set": "git", "team": "shop"}), false)
+    );
+    run(&mut mesh, "deny frontend").unwrap();
+    assert!(run(&mut mesh, "allow frontend backend").unwrap().is_shut_out);
+}
+
+#[test]
+fn denial_of_an_unknown_spiffe_id_gets_a_warning() {
+    let mut mesh = Mesh::new();
+    for (id, warnings) in [(FRONTEND, 0), ("spiffe://default.east.mesh.local", 1)] {
+        assert_eq!(
+            run(&mut mesh, &format!("deny {id} backend")).unwrap().warnings.len(),
+            warnings,
+            "{id}"
+        );
+    }
+}
+
+#[test]
+fn service_with_only_a_lost_proxy_works_if_its_newest_calls_do() {
+    let mut mesh = Mesh::new();
+    let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "report"}}}, "ports": [{"port": 80}]});
+    mesh.store(Kind::MeshService, "report", labels("east", &[]), spec);
+    let is_only_lost = |mesh: &Mesh| {
+        let steps = mesh.why("frontend", "report").steps;
+        steps
+            .iter()
+            .find(|finding| finding.step == Step::Proxies)
+            .unwrap()
+            .is_only_disconnected
+    };
+    assert!(!is_only_lost(&mesh));
+    lose_report(&mut mesh, 1);
+    assert!(is_only_lost(&mesh));
+}
